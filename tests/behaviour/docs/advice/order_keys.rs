@@ -1,4 +1,4 @@
-//! The fingerprint of `docs/payments.md`, whose key comes from the order.
+//! The fingerprint of the checkout example, whose key comes from the order.
 
 #[rustfmt::skip]
 #[path = "../../../../examples/postgres/fingerprint.rs"]

@@ -45,5 +45,5 @@ async fn after_back_in_chromium_a_cart_loses_nothing_and_no_store_gives_new_keys
         .route("/list/no-store", get(async || ([("cache-control", "no-store")], list())))
         .route("/cart", get(async |headers: HeaderMap| cart(&headers)).post(add));
     let sessions = SessionManagerLayer::new(tower_sessions::MemoryStore::default());
-    browse("history.mjs", &serve(recipe::guard(forms, MemoryStore::new(), sessions)).await, &[]).await;
+    browse("history.mjs", &serve(guard(forms, MemoryStore::new(), sessions)).await, &[]).await;
 }

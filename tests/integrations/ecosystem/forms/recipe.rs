@@ -1,32 +1,30 @@
 use std::time::Duration;
 
-use axum::{
-    Router,
-    extract::Request,
-    http::{HeaderValue, Method, StatusCode, header},
-    middleware::{Next, from_fn},
-    response::{IntoResponse, Redirect, Response},
-};
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use axum::middleware::{Next, from_fn};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::{Router, extract::Request};
 use tower_idempotency::{IdempotencyLayer, Outcome, Store};
 use tower_sessions::{Session, SessionManagerLayer, SessionStore};
 use uuid::Uuid;
 
 const VISITOR: &str = "__Host-visitor";
 
-pub fn guard(
-    forms: Router,
-    store: impl Store,
-    sessions: SessionManagerLayer<impl SessionStore + Clone>,
-) -> Router {
-    let idempotency = IdempotencyLayer::new(store)
+pub fn form_layer<S: Store>(store: S) -> IdempotencyLayer<S> {
+    IdempotencyLayer::new(store)
         .strict_form("key")
         .scope_cookie(VISITOR)
         .lease(Duration::from_secs(180))
-        .wait(Duration::from_secs(25));
-    forms
-        .route_layer(sessions)
-        .route_layer(idempotency)
-        .route_layer(from_fn(mark_visitor))
+        .wait(Duration::from_secs(25))
+}
+
+/// `forms` has the routes that show and receive your forms.
+pub fn guard(
+    forms: Router,
+    layer: IdempotencyLayer<impl Store>,
+    sessions: SessionManagerLayer<impl SessionStore + Clone>,
+) -> Router {
+    forms.route_layer(sessions).route_layer(layer).route_layer(from_fn(mark_visitor))
 }
 
 /// Put this into each form that you show.
@@ -52,8 +50,14 @@ pub async fn require_login(
         }
         // A stored redirect would be replayed after the login, instead of saving.
         Ok(None) => (Outcome::NothingDone, Redirect::to("/login")).into_response(),
-        Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+        Err(_) => unavailable(),
     }
+}
+
+/// A 503 is not stored, so a reload submits the form again.
+pub fn unavailable() -> Response {
+    let page = "We have a technical problem. Please reload this page.";
+    (StatusCode::SERVICE_UNAVAILABLE, page).into_response()
 }
 
 /// Gives a new browser its visitor cookie, and sets a default `Cache-Control`.

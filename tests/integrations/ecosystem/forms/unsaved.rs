@@ -2,7 +2,11 @@
 
 use axum::{Extension, Form};
 use tower_idempotency::Outcome;
-use tower_sessions::SessionStore;
+use tower_sessions::{
+    SessionStore,
+    session::{Id, Record},
+    session_store,
+};
 
 use super::{
     recipe::{Account, require_login},
@@ -45,7 +49,7 @@ impl Site {
         let saved = Runs::default();
         let forms = Router::new().route("/checkout", post(save)).route_layer(from_fn(require_login));
         let log_in = post(async |session: Session| session.insert("account", 7).await.unwrap());
-        let app = recipe::guard(forms.with_state(saved.clone()), MemoryStore::new(), layer.clone());
+        let app = guard(forms.with_state(saved.clone()), MemoryStore::new(), layer.clone());
         Self { server: serve(app.route("/login", log_in.layer(layer))).await, sessions, saved }
     }
 
@@ -103,4 +107,34 @@ async fn a_form_can_be_previewed_and_edited_before_it_is_saved_once() {
         assert_eq!(site.submit(&session, "text=tea").await.headers["location"], "/7/tea");
     }
     assert_eq!(site.saved.total(), 1);
+}
+
+/// A session store whose database is down.
+#[derive(Debug, Clone)]
+struct Down;
+
+#[async_trait::async_trait]
+impl SessionStore for Down {
+    async fn save(&self, _: &Record) -> session_store::Result<()> {
+        Err(session_store::Error::Backend("down".into()))
+    }
+
+    async fn load(&self, _: &Id) -> session_store::Result<Option<Record>> {
+        Err(session_store::Error::Backend("down".into()))
+    }
+
+    async fn delete(&self, _: &Id) -> session_store::Result<()> {
+        Err(session_store::Error::Backend("down".into()))
+    }
+}
+
+#[tokio::test]
+async fn while_the_sessions_are_down_a_form_gets_a_page_that_is_not_stored() {
+    let forms = Router::new().route("/checkout", post(async || ())).route_layer(from_fn(require_login));
+    let app = recipe::guard(forms, recipe::form_layer(MemoryStore::new()), SessionManagerLayer::new(Down));
+    let server = serve(app).await;
+    for _ in 0..2 {
+        let page = submit(&server, &format!("{ANNA}; id={}", Id::default()), FORM, "key=k").await;
+        assert!(page.status == 503 && page.text().contains("reload") && !page.is_replay(), "{page:?}");
+    }
 }

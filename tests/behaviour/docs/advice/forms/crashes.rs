@@ -1,4 +1,4 @@
-//! A payment whose process or database crashes, or whose customer does not come back.
+//! A payment whose process or database crashes.
 
 use std::{env, thread};
 
@@ -14,7 +14,7 @@ const GATEWAY: &str = "TOWER_IDEMPOTENCY_FORMS_GATEWAY";
 
 async fn serve_in_this_process(gateway: Gateway) {
     let pool = PgPool::connect(&env::var("DATABASE_URL").unwrap()).await.unwrap();
-    let server = serve(printed_app(Shop { pool, gateway }).await.unwrap()).await;
+    let server = serve(printed_app(Shop { pool, gateway }, keys()).await.unwrap()).await;
     println!("\nlistening on {}", server.uri(""));
     sleep(PATIENCE).await;
 }
@@ -26,21 +26,23 @@ async fn after_a_kill_during_the_charge_another_browser_resumes_the_payment() {
     }
     let mut command = support::process::command(thread::current().name().unwrap());
     let database = postgres::schema().await;
-    let world = World::on(database.pool(5).await, Charges::held()).await;
+    let world = World::on(database.pool(5).await).await;
+    world.gateway.fail_all("visa", Fault::PauseAfter);
     let instance =
         Running::start_quietly(command.env(GATEWAY, world.gateway.client().url).env("DATABASE_URL", database.url()));
     let phone = Browser::signed_in(block_in_place(|| instance.url()), ANNA).await.open(&world.order).await;
     // On a busy machine, a click can get 503 before it reaches the gateway.
     let clicks = tokio::spawn(async move { while phone.try_to_pay("visa").await.is_some() {} });
-    world.gateway.replies.runs.reach(1).await;
+    world.gateway.await_calls("visa", 1).await;
     drop(instance);
     clicks.await.unwrap();
 
     // This saves waiting for the lease.
     let record = all_records(&*world.store).await.remove(0);
     end_lease_of(&world.store, &RecordId::new(record.scope.unwrap(), record.key)).await;
-    world.gateway.replies.let_go(2);
-    let server = world.serve(world.layer()).await;
+    world.gateway.heal();
+    let store = EncryptedStore::new(Arc::clone(&world.store), keys());
+    let server = world.serve(payment_layer(store, world.shop()).store_timeout(PATIENCE)).await;
     assert_eq!(world.tab(&server).await.pay_and_reload("amex").await, PAID);
     world.assert_paid_once_with("visa").await;
 }
@@ -49,7 +51,8 @@ async fn after_a_kill_during_the_charge_another_browser_resumes_the_payment() {
 async fn after_a_database_restart_during_the_charge_another_browser_resumes_the_payment() {
     let postgres = postgres::Server::own();
     let database = postgres.database().await;
-    let world = World::on(database.pool(5).await, Charges::held()).await;
+    let world = World::on(database.pool(5).await).await;
+    world.gateway.fail_all("visa", Fault::PauseAfter);
     // With short timeouts, the first instance gives up while the database is down, and its lease ends soon.
     let short = Duration::from_secs(1);
     let pool = PgPoolOptions::new().acquire_timeout(short).connect_lazy(database.url()).unwrap();
@@ -58,46 +61,24 @@ async fn after_a_database_restart_during_the_charge_another_browser_resumes_the_
     let first = world.serve_routes(routes.route_layer(from_fn(require_login))).await;
     let second = world.serve(world.layer()).await;
     let phone = world.tab(&second).await.at(&first);
-    let calls = world.gateway.replies.runs.clone();
-    let clicks = tokio::spawn(async move {
+    let clicks = async {
         loop {
             let response = phone.pay("visa").await;
-            if calls.total() > 0 {
+            if world.gateway.calls("visa") > 0 {
                 return response;
             }
         }
-    });
-    world.gateway.replies.runs.reach(1).await;
-
-    postgres.stop().await;
-    world.gateway.replies.let_go(100);
-    assert_eq!(clicks.await.unwrap().status, 503);
+    };
+    let outage = async {
+        world.gateway.await_calls("visa", 1).await;
+        postgres.stop().await;
+        world.gateway.heal();
+    };
+    let (interrupted, ()) = tokio::join!(clicks, outage);
+    for page in [interrupted, phone.pay("visa").await, phone.browser.get(&world.order).await] {
+        assert!(page.status == 503 && !page.body.is_empty(), "{page:?}");
+    }
     postgres.start().await;
     assert_eq!(world.tab(&second).await.pay_and_reload("amex").await, PAID);
-    world.assert_paid_once_with("visa").await;
-}
-
-#[tokio::test]
-async fn the_recovery_books_a_charge_whose_customer_does_not_come_back() {
-    let world = World::new(Charges::free()).await;
-    let server = world.serve(world.layer()).await;
-    let tab = world.tab(&server).await;
-    world.lose_reply(&tab, "visa").await;
-    let _recovering = world.serve(world.layer().recover_after(Duration::from_millis(100))).await;
-    eventually_asked(async || tab.browser.get(&world.order).await.text() == PAID).await;
-    assert_eq!(tab.pay_and_follow("amex").await, PAID);
-    world.assert_paid_once_with("visa").await;
-}
-
-#[tokio::test]
-async fn a_charge_whose_order_was_deleted_stays_unfinished() {
-    let world = World::new(Charges::free()).await;
-    let server = world.serve(world.layer()).await;
-    let tab = world.tab(&server).await;
-    world.lose_reply(&tab, "visa").await;
-    world.pool.run("create table deleted as select * from orders; delete from orders").await;
-    assert_eq!(tab.pay("visa").await.status, 503);
-    world.pool.run("insert into orders select * from deleted").await;
-    assert_eq!(tab.pay_and_follow("visa").await, PAID);
     world.assert_paid_once_with("visa").await;
 }

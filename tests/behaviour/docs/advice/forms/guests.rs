@@ -3,34 +3,15 @@
 use axum::{
     extract::Request,
     middleware::{Next, from_fn_with_state},
-    response::{IntoResponse, Response},
+    response::Response,
 };
 
-use super::{forms::Account, *};
+use super::{
+    forms::{Account, unavailable},
+    *,
+};
 
-use axum::extract::{Path, State};
-use sqlx::PgPool;
-
-/// The `account` of an order that a guest has placed.
-pub const GUESTS: i64 = 0;
-
-pub async fn allow_guests(
-    State(pool): State<PgPool>,
-    Path(id): Path<String>,
-    session: Session,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    let owner = sqlx::query_scalar("select account from orders where id = $1").bind(id);
-    match owner.fetch_optional(&pool).await {
-        Ok(Some(GUESTS)) => {
-            request.extensions_mut().insert(Account(GUESTS));
-            next.run(request).await
-        }
-        Ok(_) => require_login(session, request, next).await,
-        Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
-    }
-}
+include!("../../../../../examples/recipes/guest_checkout.rs");
 
 async fn serve_guests(world: &World) -> Server {
     let layer = world.layer().scope(|_| Some("payments".into()));
@@ -40,7 +21,7 @@ async fn serve_guests(world: &World) -> Server {
 
 /// Returns a shop with a guest's order, whose card was charged without a reply.
 async fn interrupted_payment() -> (World, Server) {
-    let world = World::new(Charges::free()).await;
+    let world = World::new().await;
     world.pool.run("update orders set account = 0").await;
     let server = serve_guests(&world).await;
     world.lose_reply(&Browser::new(server.uri("")).await.open(&world.order).await, "visa").await;
@@ -67,13 +48,26 @@ async fn a_guest_who_signs_in_resumes_the_payment_whether_or_not_the_order_moves
 
 #[tokio::test]
 async fn the_order_of_an_account_still_needs_its_login() {
-    let world = World::new(Charges::free()).await;
+    let world = World::new().await;
     let server = serve_guests(&world).await;
     let anna = world.tab(&server).await;
     let guest = Tab { browser: Browser::new(server.uri("")).await, ..anna.clone() };
     assert_eq!(guest.pay("amex").await.headers["location"], "/login");
     let bert = Tab { browser: Browser::signed_in(server.uri(""), 8).await, ..anna.clone() };
-    assert_eq!(bert.pay_and_follow("amex").await, "");
+    assert!(bert.pay_and_follow("amex").await.starts_with(NO_ORDER));
     assert_eq!(anna.pay_and_follow("visa").await, PAID);
     world.assert_paid_once_with("visa").await;
+}
+
+#[tokio::test]
+async fn a_guest_whose_order_has_expired_gets_its_page_and_a_refund() {
+    let world = World::new().await;
+    world.pool.run("update orders set account = 0").await;
+    let server = serve_guests(&world).await;
+    let tab = Browser::new(server.uri("")).await.open(&world.order).await;
+    world.lose_reply(&tab, "visa").await;
+    world.pool.run("delete from orders").await;
+    assert!(tab.pay_and_follow("amex").await.starts_with(NO_ORDER));
+    assert!(world.gateway.ledger().has_charged("visa"));
+    assert_eq!(world.gateway.charged(), [""; 0]);
 }

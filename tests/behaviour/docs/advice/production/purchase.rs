@@ -1,51 +1,23 @@
 //! The page's handler that decides a price, charges and commits, behind the page's layer and quota on PostgreSQL.
 
-use std::fmt::Display;
-
-use axum::{Extension, Json, extract::State, middleware::from_fn};
-use serde::Deserialize;
+use axum::{
+    Extension,
+    extract::Request,
+    middleware::{Next, from_fn},
+    response::IntoResponse,
+};
 use sqlx::PgPool;
-use support::{postgres, prelude::*, sql::SqlPool};
+use support::{log::Log, postgres, prelude::*, sql::SqlPool};
 use tower_idempotency::PostgresStore;
 
 use super::{
-    super::quotas::{Quota, check_quota},
-    gateway::{CHARGE, DECLINED, FakeGateway, Gateway},
+    super::{
+        payments::fake::{FakeGateway, Fault},
+        quotas::{Quota, check_quota},
+    },
+    buy::buy,
     layer, send,
 };
-
-#[derive(Deserialize)]
-struct Purchase {
-    item: i64,
-    card: String,
-}
-
-async fn buy(
-    State(pool): State<PgPool>,
-    Extension(gateway): Extension<Gateway>,
-    attempt: Attempt,
-    Json(Purchase { item, card }): Json<Purchase>,
-) -> Result<(StatusCode, String), StatusCode> {
-    // A retry gets the saved price, even if the item has changed or is gone.
-    let price = sqlx::query_scalar("select cents from items where id = $1").bind(item);
-    let price = attempt.decide("price", || price.fetch_optional(&pool));
-    let cents: i64 = price.await.map_err(retry)?.ok_or(StatusCode::NOT_FOUND)?;
-
-    // A decline is `Ok(None)`, which is saved. After an `Err`, a retry calls again.
-    let charge = attempt.step("charge", |key| gateway.charge(key, &card, cents));
-    let charge = charge.await.map_err(retry)?.ok_or(StatusCode::PAYMENT_REQUIRED)?;
-
-    let insert = "insert into sales (charge, cents) values ($1, $2) returning id";
-    let insert = sqlx::query_scalar(insert).bind(&charge).bind(cents);
-    let sale = attempt.commit("book", &pool, async |tx| insert.fetch_one(tx).await);
-    let sale: i64 = sale.await.map_err(retry)?;
-    Ok((StatusCode::CREATED, sale.to_string()))
-}
-
-fn retry(error: impl Display) -> StatusCode {
-    tracing::warn!(%error, "a purchase was interrupted");
-    StatusCode::SERVICE_UNAVAILABLE
-}
 
 /// These numbers are too long to occur in a record by chance.
 const PRICE: &str = "1999199919";
@@ -67,7 +39,7 @@ impl Shop {
         .await;
         let store = PostgresStore::new(pool.clone());
         store.migrate_receipts().await.unwrap();
-        Self { pool, store, gateway: FakeGateway::start(Charges::free()).await }
+        Self { pool, store, gateway: FakeGateway::start().await }
     }
 
     fn routes(&self) -> Router {
@@ -101,9 +73,8 @@ async fn after_a_lost_reply_a_retry_books_one_charge_at_the_first_price() {
     for change in ["update items set cents = 1", "delete from items"] {
         let shop = Shop::open().await;
         let app = shop.guard(shop.routes());
-        shop.gateway.lose_replies();
+        shop.gateway.fail_next(Fault::LoseReply);
         assert_eq!(purchase(&app, "k", "visa").await.status, 503);
-        shop.gateway.heal();
         shop.pool.run(change).await;
         assert_eq!(purchase(&app, "k", "visa").await.status, 201);
         assert_eq!(shop.gateway.charged(), [format!("visa {PRICE}")]);
@@ -116,18 +87,8 @@ async fn after_an_interruption_behind_the_commit_a_retry_neither_calls_nor_books
     let shop = Shop::open().await;
     assert_eq!(purchase(&shop.guard(interrupted(shop.routes())), "k", "visa").await.status, 502);
     assert_eq!(purchase(&shop.guard(shop.routes()), "k", "visa").await.text(), SALE);
-    assert_eq!(shop.gateway.replies.runs.total(), 1);
+    assert_eq!(shop.gateway.calls("visa"), 1);
     assert_eq!(shop.sales().await, [PRICE]);
-}
-
-#[tokio::test]
-async fn a_decline_is_replayed_and_books_nothing() {
-    let shop = Shop::open().await;
-    let app = shop.guard(shop.routes());
-    let (first, _) = twice(async || purchase(&app, "k", DECLINED).await).await;
-    assert_eq!(first.status, 402);
-    assert_eq!(shop.gateway.replies.runs.total(), 1);
-    assert_eq!(shop.sales().await, [""; 0]);
 }
 
 #[tokio::test]
@@ -146,6 +107,63 @@ async fn a_charged_purchase_is_booked_although_another_one_has_used_up_the_quota
     assert_eq!(shop.sales().await, [PRICE; 2]);
 }
 
+/// Makes ten purchases during a gateway outage, and retries each afterwards. Returns how many cards are charged.
+async fn charges_after_an_outage(shop: &Shop, app: &Router) -> usize {
+    let cards = Vec::from_iter((0..10).map(|number| format!("visa-{number}")));
+    for card in &cards {
+        shop.gateway.fail_all(card, Fault::LoseRequest);
+        assert!(!purchase(app, card, card).await.status.is_success());
+    }
+    shop.gateway.heal();
+    for card in &cards {
+        purchase(app, card, card).await;
+    }
+    shop.gateway.charged().len()
+}
+
+#[tokio::test]
+async fn reruns_exceed_the_printed_quota() {
+    let shop = Shop::open().await;
+    let quota = Quota { credits: 3, spent: Runs::default() };
+    let app = shop.guard(shop.routes().route_layer(from_fn(check_quota))).layer(Extension(quota));
+    assert_eq!(charges_after_an_outage(&shop, &app).await, 10);
+}
+
+#[tokio::test]
+async fn reruns_do_not_exceed_a_quota_in_a_commit() {
+    async fn take_credit(
+        Extension(pool): Extension<PgPool>,
+        attempt: Attempt,
+        request: Request,
+        next: Next,
+    ) -> axum::response::Response {
+        let taken = attempt.commit("credit", &pool, async |tx| {
+            let take = sqlx::query("update quotas set credits = credits - 1 where credits > 0").execute(tx).await?;
+            Ok::<_, sqlx::Error>(if take.rows_affected() == 0 { Err(()) } else { Ok(()) })
+        });
+        match taken.await.unwrap() {
+            Ok(()) => next.run(request).await,
+            Err(()) => StatusCode::PAYMENT_REQUIRED.into_response(),
+        }
+    }
+
+    let shop = Shop::open().await;
+    shop.pool.run("create table quotas as select 3 as credits").await;
+    let app = shop.guard(shop.routes().route_layer(from_fn(take_credit))).layer(Extension(shop.pool.clone()));
+    assert_eq!(charges_after_an_outage(&shop, &app).await, 3);
+    assert_eq!(shop.sales().await, [PRICE; 3]);
+}
+
+#[tokio::test]
+async fn a_charge_that_nobody_retries_is_reported_as_stuck() {
+    let shop = Shop::open().await;
+    let (log, _guard) = Log::start();
+    let app = guard_with(layer(shop.store.clone()).recover_after(Duration::from_millis(100)), shop.routes());
+    shop.gateway.fail_next(Fault::LoseReply);
+    assert_eq!(purchase(&app, "k", "visa").await.status, 503);
+    eventually(|| !log.events("key_stuck", &["no-recovery"]).is_empty()).await;
+}
+
 #[tokio::test]
 async fn the_encrypted_store_hides_decisions_step_results_and_receipts() {
     for is_encrypted in [false, true] {
@@ -160,7 +178,7 @@ async fn the_encrypted_store_hides_decisions_step_results_and_receipts() {
         let rows = "select r::text from idempotency_keys r union all select r::text from idempotency_keys_receipts r";
         let rows = shop.pool.column(rows, 0).await;
         assert_eq!(rows.len(), 2);
-        for secret in [PRICE, CHARGE, SALE] {
+        for secret in [PRICE, &shop.gateway.ledger().charges[0].id, SALE] {
             let is_readable = rows.iter().any(|row| row.contains(secret) || row.contains(&hex::encode(secret)));
             assert_eq!(is_readable, !is_encrypted, "{secret} in {rows:?}");
         }

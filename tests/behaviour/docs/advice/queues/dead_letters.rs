@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use support::{log::Log, postgres::Server};
 
-use super::{gateway::Reply, shop::*, *};
+use super::{shop::*, *};
 
 #[tokio::test]
 async fn a_message_that_no_retry_can_help_is_a_dead_letter_at_once() {
@@ -24,20 +24,20 @@ async fn a_message_that_no_retry_can_help_is_a_dead_letter_at_once() {
 
 #[tokio::test]
 async fn an_order_that_keeps_failing_panicking_or_hanging_is_a_dead_letter_and_pays_once_when_it_is_sent_again() {
-    join_all([Reply::Lost, Reply::Panic, Reply::Held].map(async |reply| {
+    join_all([Fault::LoseReply, Fault::GarbleReply, Fault::PauseAfter].map(async |fault| {
         let mut shop = Shop::open().await;
-        let order = Order::replying(reply);
+        let order = shop.failing_order(fault);
         let patient = shop.once.clone();
-        if reply == Reply::Held {
+        if fault == Fault::PauseAfter {
             shop.once = shop.once.run_timeout(Duration::from_millis(500));
         }
 
-        shop.deliver(order.payload(), PAUSE * 2).await;
+        shop.deliver(order.payload(), Duration::from_secs(2)).await;
         assert_eq!(shop.dead_letters().await, [order.payload()]);
         assert!(shop.bills(&order).await.is_empty());
 
         shop.once = patient;
-        gateway::set_reply(&order.id, Reply::Charged);
+        shop.gateway.heal();
         shop.deliver(order.payload(), NO_LIMIT).await;
         shop.assert_paid_once(&order).await;
     }))
@@ -49,23 +49,23 @@ async fn an_unknown_item_is_a_dead_letter_that_keeps_its_cause_and_charges_nothi
     let shop = Shop::open().await;
     let order = Order { item: "sofa".to_owned(), ..Order::new() };
 
-    let error = retry(&shop.once, &shop.pool, &order.payload(), Duration::ZERO).await.unwrap_err();
     shop.deliver(order.payload(), Duration::ZERO).await;
 
-    assert!(matches!(error.downcast_ref(), Some(sqlx::Error::RowNotFound)), "{error:?}");
+    let error: String = sqlx::query_scalar("select error from dead_letters").fetch_one(&shop.pool).await.unwrap();
+    assert!(error.contains("wrong item"), "{error}");
     assert_eq!(shop.dead_letters().await, [order.payload()]);
-    assert_eq!(gateway::calls(&order.id), 0);
+    assert_eq!(shop.gateway.calls(&order.card), 0);
 }
 
 #[tokio::test]
 async fn the_recovery_books_a_dead_letter_whose_card_was_charged() {
     let mut shop = Shop::open().await;
     shop.once = shop.once.recover_after(Duration::from_millis(100));
-    let order = Order::replying(Reply::Lost);
+    let order = shop.failing_order(Fault::LoseReply);
     shop.deliver(order.payload(), Duration::ZERO).await;
     assert_eq!(shop.dead_letters().await, [order.payload()]);
 
-    gateway::set_reply(&order.id, Reply::Charged);
+    shop.gateway.heal();
     shop.await_true("select exists (select from bills)").await;
     shop.deliver(order.payload(), NO_LIMIT).await;
 

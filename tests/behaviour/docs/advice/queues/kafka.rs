@@ -1,4 +1,4 @@
-//! The page's Kafka consumer never commits an offset past an unfinished message.
+//! The recipe for Kafka never commits an offset past an unfinished message.
 
 use std::sync::{Arc, Mutex};
 
@@ -6,8 +6,7 @@ use support::{calls::until, log::Log, postgres::Server};
 use tokio::task::JoinHandle;
 
 use super::{
-    gateway::Reply,
-    rdkafka::{Partition, Severity},
+    rdkafka::{ClientConfig, Partition, Severity},
     shop::*,
     *,
 };
@@ -19,11 +18,11 @@ fn partition_of(orders: &[Order]) -> Shared {
     Arc::new(Mutex::new(Partition { payloads, ..Partition::default() }))
 }
 
-fn join(shop: &Shop, partition: &Shared) -> JoinHandle<Result<()>> {
+fn join(shop: &Shop, partition: &Shared) -> JoinHandle<anyhow::Result<()>> {
     let once = shop.once.clone();
-    let pool = shop.pool.clone();
+    let shop = shop.printed();
     let config = ClientConfig::of(partition);
-    tokio::spawn(async move { consume(&once, &pool, config).await })
+    tokio::spawn(async move { consumer::consume(&once, &shop, config).await })
 }
 
 async fn await_end(partition: &Shared) {
@@ -38,14 +37,14 @@ async fn await_end(partition: &Shared) {
 async fn a_database_outage_loses_no_order_of_a_partition() {
     let server = Server::own();
     let shop = Shop::with_outages(&server).await;
-    let orders = [Order::replying(Reply::Held), Order::new(), Order::new()];
+    let orders = [shop.failing_order(Fault::PauseAfter), Order::new(), Order::new()];
     let partition = partition_of(&orders);
     let (log, _guard) = Log::start();
     let _consumer = join(&shop, &partition);
-    gateway::await_calls(&orders[0].id, 1).await;
+    shop.gateway.await_calls(&orders[0].card, 1).await;
 
     server.stop().await;
-    gateway::set_reply(&orders[0].id, Reply::Charged);
+    shop.gateway.heal();
     await_repeated(&log, &["retrying an order"]).await;
     assert_eq!(partition.lock().unwrap().committed, None);
     server.start().await;
@@ -59,14 +58,14 @@ async fn a_database_outage_loses_no_order_of_a_partition() {
 #[tokio::test]
 async fn the_next_consumer_gets_the_message_that_a_stopped_one_had_not_finished() {
     let shop = Shop::open().await;
-    let orders = [Order::new(), Order::replying(Reply::Lost), Order::new()];
+    let orders = [Order::new(), shop.failing_order(Fault::LoseReply), Order::new()];
     let partition = partition_of(&orders);
     let first = join(&shop, &partition);
-    gateway::await_calls(&orders[1].id, 1).await;
+    shop.gateway.await_calls(&orders[1].card, 1).await;
 
     first.abort();
     assert_eq!(partition.lock().unwrap().committed, Some(1));
-    gateway::set_reply(&orders[1].id, Reply::Charged);
+    shop.gateway.heal();
     let _second = join(&shop, &partition);
     await_end(&partition).await;
 

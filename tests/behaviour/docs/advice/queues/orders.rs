@@ -1,130 +1,68 @@
-//! The page's handler charges and books each order once, whatever fails.
+use std::time::Duration;
 
-use std::sync::Arc;
+use anyhow::{Context, Error, Result};
+use sqlx::{PgPool, query, query_scalar};
+use tower_idempotency::{Attempt, Once, OnceFuture, StepError, Store};
 
-use futures_util::future::join_all;
-use support::{log::Log, postgres::Server};
-use tower_idempotency::testing::crash::{self, AsyncTrial};
-use tracing::{Instrument, info_span};
+use super::charge::charge_card;
+use super::gateway::{ChargeError::Invalid, Gateway};
 
-use super::{gateway::Reply, shop::*, *};
-
-#[tokio::test]
-async fn concurrent_duplicates_at_two_consumers_charge_and_book_an_order_once() {
-    let mut shop = Shop::open().await;
-    let order = Order::replying(Reply::Held);
-    let first = shop.deliver(order.payload(), NO_LIMIT);
-    gateway::await_calls(&order.id, 1).await;
-
-    // With a limit of zero, a duplicate that counted as a failure would become a dead letter.
-    let (log, _guard) = Log::start();
-    shop.once = start(&shop.pool).await.unwrap().no_wait();
-    let duplicates = Vec::from_iter((0..4).map(|_| shop.deliver(order.payload(), Duration::ZERO)));
-    await_repeated(&log, &["still running elsewhere"]).await;
-    gateway::set_reply(&order.id, Reply::Charged);
-    tokio::join!(first, join_all(duplicates));
-
-    shop.assert_paid_once(&order).await;
-    assert_eq!(gateway::calls(&order.id), 1);
-    assert!(shop.dead_letters().await.is_empty());
+#[derive(Clone)]
+pub struct Shop {
+    pub pool: PgPool,
+    pub gateway: Gateway,
 }
 
-#[tokio::test]
-async fn a_duplicate_after_four_weeks_does_not_book_again() {
-    let shop = Shop::open().await;
-    let order = Order::new();
-    shop.deliver(order.payload(), NO_LIMIT).await;
-
-    shop.await_true("select count(*) = 1 from idempotency_keys where response_status = 200").await;
-    shop.execute("update idempotency_keys set expires_at = expires_at - interval '28 days'").await;
-    shop.deliver(order.payload(), NO_LIMIT).await;
-
-    shop.assert_paid_once(&order).await;
-    assert_eq!(gateway::calls(&order.id), 1);
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+pub struct Order {
+    id: String,
+    round: i64, // How many payments of this order have failed.
+    item: String,
+    card: String,
 }
 
-#[tokio::test]
-async fn one_redelivery_after_kill_9_books_the_first_charge_at_its_price() {
-    let shop = Shop::open().await;
-    let order = Order::new();
-    shop.kill_during_charge(&order, SHORT_LEASE);
-
-    shop.execute("update prices set cents = 2999").await;
-    shop.deliver(order.payload(), NO_LIMIT).await;
-
-    shop.assert_paid_once(&order).await;
+pub fn start(store: impl Store, shop: Shop) -> Once {
+    Once::new(store)
+        .resumable()
+        .retention(Duration::from_secs(30 * 86_400)) // A later duplicate is rejected.
+        .run_timeout(Duration::from_secs(60))
+        .recover_from("bill", |attempt, bill| fulfil(attempt, shop, bill))
 }
 
-#[tokio::test]
-async fn a_crash_at_any_point_charges_and_books_an_order_once() {
-    let shop = Arc::new(Shop::open().await);
-    let report = crash::test_async(async |process| {
-        let shop = Arc::clone(&shop);
-        let url = shop.database.url().to_owned();
-        let order = Order::new();
-        let delivered = order.clone();
-        let send = move || {
-            let pool = PgPool::connect_lazy(&url).unwrap();
-            let once = Once::new(process.watch(PostgresStore::new(pool.clone()))).resumable();
-            let order = delivered.clone();
-            async move { handle(&once, &pool, order).await.is_ok() }
-        };
-        AsyncTrial::new(send, async move || shop.assert_paid_once(&order).await)
-    })
-    .await;
-    assert!(report.is_safe(), "{report}");
+pub fn handle(once: &Once, shop: Shop, order: Order) -> OnceFuture<(), Error> {
+    let Order { id, round, item, .. } = &order;
+    let key = if *round == 0 { id } else { &format!("{id}.{round}") };
+    // The input is part of the gateway's key, so it must not contain the card.
+    let key = once.key("orders/billing", key).input(item);
+    key.run(|attempt| pay(attempt, shop, order))
 }
 
-#[tokio::test]
-async fn a_database_restart_neither_repeats_a_charge_nor_makes_a_dead_letter_of_a_waiting_order() {
-    let server = Server::own();
-    let shop = Shop::with_outages(&server).await;
-    let running = Order::replying(Reply::Held);
-    let interrupted = shop.deliver(running.payload(), NO_LIMIT);
-    gateway::await_calls(&running.id, 1).await;
-
-    server.stop().await;
-    gateway::set_reply(&running.id, Reply::Charged);
-    let (log, _guard) = Log::start();
-    let waiting = Order::new();
-    let once = shop.once.clone();
-    let pool = shop.pool.clone();
-    let payload = waiting.payload();
-    // With a limit of zero, this would give up if the outage counted as a failure.
-    let rejected = async move { retry(&once, &pool, &payload, Duration::ZERO).await };
-    let rejected = tokio::spawn(rejected.instrument(info_span!("waiting_order")));
-    await_repeated(&log, &["retrying an order", "waiting_order"]).await;
-    rejected.abort();
-    let redelivered = shop.deliver(waiting.payload(), NO_LIMIT);
-    server.start().await;
-    tokio::join!(interrupted, redelivered);
-
-    shop.assert_paid_once(&running).await;
-    shop.assert_paid_once(&waiting).await;
-    assert!(shop.dead_letters().await.is_empty());
+pub fn is_invalid(error: &Error) -> bool {
+    matches!(error.downcast_ref(), Some(StepError::Failed(Invalid)))
 }
 
-#[tokio::test]
-async fn a_lost_reply_is_retried_with_the_same_gateway_key() {
-    let shop = Shop::open().await;
-    let order = Order::replying(Reply::Lost);
-    let finished = shop.deliver(order.payload(), NO_LIMIT);
+/// The order and its price in cents. A recovery gets only this, not the message.
+type Bill = (Order, i64);
 
-    gateway::await_calls(&order.id, 2).await;
-    gateway::set_reply(&order.id, Reply::Charged);
-    finished.await;
-
-    shop.assert_paid_once(&order).await;
+async fn pay(attempt: Attempt, shop: Shop, order: Order) -> Result<()> {
+    // A round can start only when all earlier rounds have failed, and nothing is paid.
+    let price = "select cents from prices where item = $1 and $2 =
+        (select count(*) from bills where order_id = $3 having count(charge) = 0)";
+    let price = query_scalar(price).bind(&order.item).bind(order.round).bind(&order.id);
+    let bill = attempt.decide("bill", async || {
+        let cents = price.fetch_optional(&shop.pool).await?;
+        anyhow::Ok((order.clone(), cents.context("wrong item or round, or paid")?))
+    });
+    let bill = bill.await?;
+    fulfil(attempt, shop, bill).await
 }
 
-#[tokio::test]
-async fn a_decline_is_booked_and_not_retried() {
-    let shop = Shop::open().await;
-    let order = Order::replying(Reply::Declined);
-
-    shop.deliver(order.payload(), NO_LIMIT).await;
-    shop.deliver(order.payload(), NO_LIMIT).await;
-
-    assert_eq!(shop.bills(&order).await, [("declined".to_owned(), PRICE)]);
-    assert_eq!(gateway::calls(&order.id), 1);
+async fn fulfil(attempt: Attempt, shop: Shop, (order, cents): Bill) -> Result<()> {
+    let charge = charge_card(&attempt, &shop.gateway, &order.card, cents).await?;
+    // A bill without a charge shows that the card was declined or used up.
+    let insert = query("insert into bills values ($1, $2, $3)");
+    let booked = attempt.commit("book", &shop.pool, async |tx| {
+        insert.bind(order.id).bind(cents).bind(charge).execute(tx).await.map(drop)
+    });
+    Ok(booked.await?)
 }

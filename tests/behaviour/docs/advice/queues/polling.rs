@@ -1,21 +1,42 @@
-//! The page's worker for a table of jobs.
+//! A worker that polls a table of jobs, as the page describes it.
 
 use support::{calls::until, log::Log, postgres::Server};
 
-use super::{gateway::Reply, shop::*, *};
+use super::{shop::*, *};
 
-/// Adds the jobs so that they are due in this order.
-async fn add_jobs(shop: &Shop, orders: &[Order]) {
-    let insert = "insert into jobs select id, item, to_timestamp(place) \
-                  from unnest($1::text[], $2::text[]) with ordinality as job (id, item, place)";
-    let ids = Vec::from_iter(orders.iter().map(|order| &*order.id));
-    let items = Vec::from_iter(orders.iter().map(|order| &*order.item));
-    query(insert).bind(ids).bind(items).execute(&shop.database.pool(1).await).await.unwrap();
+async fn run_due_jobs(once: &Once, shop: &orders::Shop) -> anyhow::Result<()> {
+    let due = "select id, payload from jobs where due <= now() order by due limit 100";
+    for (id, payload) in query_as::<_, (i64, Vec<u8>)>(due).fetch_all(&shop.pool).await? {
+        let order = serde_json::from_slice(&payload)?;
+        let update = match tokio::spawn(orders::handle(once, shop.clone(), order)).await {
+            Ok(Ok(_)) => "delete from jobs where id = $1",
+            _ => "update jobs set due = now() + '10 s', error = 'failed' where id = $1",
+        };
+        query(update).bind(id).execute(&shop.pool).await?;
+    }
+    Ok(())
 }
 
 fn start_worker(once: Once, shop: &Shop) {
-    let pool = shop.pool.clone();
-    tokio::spawn(async move { poll(once, &pool).await });
+    let once = once.no_wait();
+    let shop = shop.printed();
+    tokio::spawn(async move {
+        loop {
+            if let Err(error) = run_due_jobs(&once, &shop).await {
+                tracing::warn!(%error, "cannot poll the jobs");
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    });
+}
+
+/// Adds the jobs so that they are due in this order.
+async fn add_jobs(shop: &Shop, orders: &[Order]) {
+    let pool = shop.database.pool(1).await;
+    query("create table jobs (id bigint, payload bytea, due timestamptz, error text)").execute(&pool).await.unwrap();
+    let insert = "insert into jobs select id, payload, to_timestamp(id) \
+                  from unnest($1::bytea[]) with ordinality as job (payload, id)";
+    query(insert).bind(Vec::from_iter(orders.iter().map(Order::payload))).execute(&pool).await.unwrap();
 }
 
 /// Skips the delay of postponed jobs, until none is left.
@@ -30,7 +51,7 @@ async fn the_key_of_a_killed_worker_delays_no_other_row_and_is_resumed_after_its
     let hour = Duration::from_secs(3600);
     let orders = [Order::new(), Order::new(), Order::new()];
     add_jobs(&shop, &orders).await;
-    shop.kill_during_charge(&orders[0], hour);
+    shop.kill_during_charge(&orders[0], hour).await;
 
     start_worker(shop.once.clone().lease(hour), &shop);
     shop.await_true("select count(*) = 1 and count(error) = 1 from jobs").await;
@@ -46,7 +67,7 @@ async fn the_key_of_a_killed_worker_delays_no_other_row_and_is_resumed_after_its
 #[tokio::test]
 async fn a_full_batch_of_failing_rows_blocks_no_later_row() {
     let shop = Shop::open().await;
-    let mut orders = vec![Order::replying(Reply::Panic)];
+    let mut orders = vec![shop.failing_order(Fault::GarbleReply)];
     // These IDs are not valid keys.
     orders.extend((0..99).map(|number| Order { id: format!("é{number}"), ..Order::new() }));
     orders.push(Order::new());
@@ -62,16 +83,15 @@ async fn a_full_batch_of_failing_rows_blocks_no_later_row() {
 async fn two_workers_pay_each_row_once_through_a_database_restart() {
     let server = Server::own();
     let shop = Shop::with_outages(&server).await;
-    let orders = [Order::new(), Order::replying(Reply::Held), Order::new()];
+    let orders = [Order::new(), shop.failing_order(Fault::PauseAfter), Order::new()];
     add_jobs(&shop, &orders).await;
     let (log, _guard) = Log::start();
-    let second = until("the store starts", async || start(&shop.pool).await.ok()).await;
-    start_worker(second.lease(SHORT_LEASE), &shop);
+    start_worker(start(shop.printed()).lease(SHORT_LEASE), &shop);
     start_worker(shop.once.clone(), &shop);
-    gateway::await_calls(&orders[1].id, 1).await;
+    shop.gateway.await_calls(&orders[1].card, 1).await;
 
     server.stop().await;
-    gateway::set_reply(&orders[1].id, Reply::Charged);
+    shop.gateway.heal();
     await_repeated(&log, &["cannot poll the jobs"]).await;
     server.start().await;
     await_no_jobs(&shop).await;

@@ -24,7 +24,7 @@ pub(super) enum Severity {
     Fatal,
 }
 
-pub(super) struct ClientConfig {
+pub(crate) struct ClientConfig {
     partition: Arc<Mutex<Partition>>,
     settings: HashMap<&'static str, &'static str>,
 }

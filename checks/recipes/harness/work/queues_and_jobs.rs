@@ -1,5 +1,0 @@
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    example!();
-    Ok(())
-}

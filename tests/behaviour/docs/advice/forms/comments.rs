@@ -1,0 +1,54 @@
+use std::time::Duration;
+
+use axum::response::{Html, IntoResponse, Redirect, Response};
+use axum::routing::{get, post};
+use axum::{Form, Router, extract::State, http::StatusCode};
+use sqlx::PgPool;
+use tower_idempotency::{EncryptedStore, EncryptionKeys, PostgresStore};
+use tower_sessions::{MemoryStore, SessionManagerLayer};
+
+use super::forms::{form_layer, guard, hidden_field, unavailable};
+
+/// `stop` completes on a shutdown signal.
+pub async fn run(
+    pool: PgPool,
+    keys: EncryptionKeys,
+    listener: tokio::net::TcpListener,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> anyhow::Result<()> {
+    let store = PostgresStore::new(pool.clone());
+    store.migrate().await?; // Creates the store's table.
+    let layer = form_layer(EncryptedStore::new(store, keys)).keyed_fingerprint();
+    let sessions = SessionManagerLayer::new(MemoryStore::default()); // Use your own.
+    let routes = Router::new().route("/", get(show)).route("/comments", post(save));
+    let app = guard(routes.with_state(pool), layer.clone(), sessions);
+    axum::serve(listener, app).with_graceful_shutdown(stop).await?;
+    let left = layer.drain(Duration::from_secs(20)).await;
+    anyhow::ensure!(left == 0, "{left} runs or store writes are unfinished");
+    Ok(())
+}
+
+async fn show() -> Html<String> {
+    let key = hidden_field();
+    let fields = r#"<input name="text" required><button>Send</button>"#;
+    Html(format!(r#"<form method="post" action="/comments">{key}{fields}</form>"#))
+}
+
+#[derive(serde::Deserialize)]
+struct Comment {
+    text: String,
+}
+
+async fn save(State(pool): State<PgPool>, Form(comment): Form<Comment>) -> Response {
+    if comment.text.is_empty() {
+        return (StatusCode::UNPROCESSABLE_ENTITY, show().await).into_response();
+    }
+    let Ok(mut connection) = pool.acquire().await else { return unavailable() };
+    let insert = sqlx::query("insert into comments values ($1)").bind(comment.text);
+    if insert.execute(&mut *connection).await.is_err() {
+        // A 500 is stored, so no reload repeats an insert that may have succeeded.
+        let page = "We cannot tell whether your comment was saved.";
+        return (StatusCode::INTERNAL_SERVER_ERROR, page).into_response();
+    }
+    Redirect::to("/").into_response()
+}
