@@ -4,7 +4,7 @@ use super::{
     super::ledger::kind_of,
     Handler,
     events::Click,
-    oracle::Violation,
+    oracle::{Excuse, Violation},
     process::{Page, Payment},
     story::Story,
 };
@@ -96,6 +96,8 @@ impl Story<'_> {
             "" | "malformed" => has_next_round || self.site.database.unfinished().await.is_empty(),
             _ => has_next_round,
         };
-        self.require(has_ended, Violation::BadCardBlocksOrder);
+        // In this case, an earlier click has left a key at the gateway, although the store has none.
+        let needs_operator = self.excuse().await == Some(Excuse::UnnoticedSavedRejection);
+        self.require(has_ended || needs_operator, Violation::BadCardBlocksOrder);
     }
 }

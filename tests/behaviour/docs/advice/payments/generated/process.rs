@@ -158,8 +158,10 @@ impl App {
             }
             Handler::Consumer => {
                 let shop = orders::Shop { pool, gateway };
-                let once = orders::start(store, shop.clone());
-                Self::Queue(once.recover_after(recover_after).store_timeout(PATIENCE), shop)
+                let once = orders::start(store, shop.clone()).recover_after(recover_after).store_timeout(PATIENCE);
+                // Until its first use, a `Once` waits for a whole lease before it starts its recovery scan.
+                let _unknown = once.status::<()>(&record("unused")).await.unwrap();
+                Self::Queue(once, shop)
             }
         }
     }
