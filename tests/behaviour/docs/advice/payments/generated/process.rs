@@ -34,6 +34,13 @@ pub(super) struct Payment {
 /// A status and a body. A message has neither.
 pub(super) type Page = (u16, String);
 
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Role {
+    /// Has no recovery scan, so nothing happens between two events of a story.
+    Server,
+    Recovery,
+}
+
 pub(super) struct Process {
     pub(super) store: Arc<Faulty<PostgresStore>>,
     /// The name of its database sessions.
@@ -49,12 +56,7 @@ enum App {
 }
 
 impl Process {
-    pub(super) async fn start(
-        handler: Handler,
-        database: &Database,
-        gateway: Gateway,
-        recover_after: Duration,
-    ) -> Self {
+    pub(super) async fn start(handler: Handler, database: &Database, gateway: Gateway, role: Role) -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let name = format!("shop-{}", Uuid::new_v4());
         let options = database.options.clone().application_name(&name);
@@ -62,7 +64,7 @@ impl Process {
             let pool = PgPoolOptions::new().max_connections(2).acquire_timeout(PATIENCE).test_before_acquire(false);
             let pool = pool.connect_lazy_with(options);
             let store = Arc::new(Faulty::new(PostgresStore::new(pool.clone()).statement_time(PATIENCE)));
-            (App::start(handler, Arc::clone(&store), pool, gateway, recover_after).await, store)
+            (App::start(handler, Arc::clone(&store), pool, gateway, role).await, store)
         });
         let (app, store) = started.await.unwrap();
         Self { store, name, handler, app, runtime: Some(runtime) }
@@ -141,24 +143,28 @@ impl App {
         store: Arc<Faulty<PostgresStore>>,
         pool: PgPool,
         gateway: Gateway,
-        recover_after: Duration,
+        role: Role,
     ) -> Self {
-        let patient = |layer: IdempotencyLayer<_>| layer.recover_after(recover_after).store_timeout(PATIENCE);
+        let configure = |layer: IdempotencyLayer<_>| {
+            let layer = layer.store_timeout(PATIENCE);
+            if role == Role::Server { layer.without_search() } else { layer }
+        };
         match handler {
             Handler::Form => {
                 let shop = payment::Shop { pool, gateway };
-                let layer = patient(payment::payment_layer(store, shop.clone()));
+                let layer = configure(payment::payment_layer(store, shop.clone()));
                 let routes = payment::payments(layer.clone(), shop).layer(Extension(Account(1)));
                 Self::Http(serve(routes).await, layer)
             }
             Handler::Buy => {
-                let layer = patient(IdempotencyLayer::new(store).resumable().scope(|_| Some("user/1".into())));
+                let layer = configure(IdempotencyLayer::new(store).resumable().scope(|_| Some("user/1".into())));
                 let routes = Router::new().route("/buy", post(buy)).route_layer(layer.clone());
                 Self::Http(serve(routes.layer(Extension(gateway)).with_state(pool)).await, layer)
             }
             Handler::Consumer => {
                 let shop = orders::Shop { pool, gateway };
-                let once = orders::start(store, shop.clone()).recover_after(recover_after).store_timeout(PATIENCE);
+                let once = orders::start(store, shop.clone()).store_timeout(PATIENCE);
+                let once = if role == Role::Server { once.without_search() } else { once };
                 // Until its first use, a `Once` waits for a whole lease before it starts its recovery scan.
                 let _unknown = once.status::<()>(&record("unused")).await.unwrap();
                 Self::Queue(once, shop)
