@@ -111,6 +111,17 @@ async fn an_event_is_handled_until_it_succeeds_and_a_forged_one_never() {
     assert_eq!(stored.await, 1);
 }
 
+#[tokio::test]
+async fn a_call_that_hangs_does_not_block_the_redelivery() {
+    let stored = with_server(async |address, _stop| {
+        MAILER.set(Mailer::Waits);
+        assert_eq!(deliver(address, SECRET, &event("customer.created")).await, 504);
+        MAILER.set(Mailer::Sends);
+        assert_eq!(deliver(address, SECRET, &event("customer.created")).await, 200);
+    });
+    assert_eq!(stored.await, 1);
+}
+
 /// The changed type stands for a changed handler, because the layer compares only the event's ID.
 #[tokio::test]
 async fn an_ignored_event_is_acknowledged_and_does_not_use_up_its_id() {

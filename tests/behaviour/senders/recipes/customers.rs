@@ -28,8 +28,11 @@ async fn receive(Json(event): Json<Value>) -> Result<Outcome, StatusCode> {
     if event["type"] != "customer.created" {
         return Ok(Outcome::NothingDone); // Responds with 200, and stores nothing.
     }
+    // Everything here runs again after an error. A hanging call would block the event.
     let data = &event["data"];
-    send_welcome_email(&data["object"]).await.map_err(|error| {
+    let send = send_welcome_email(&data["object"]);
+    let sent = tokio::time::timeout(Duration::from_secs(15), send).await;
+    sent.map_err(|_| StatusCode::GATEWAY_TIMEOUT)?.map_err(|error| {
         tracing::error!(%error, "an event was not handled");
         StatusCode::INTERNAL_SERVER_ERROR
     })?;

@@ -40,8 +40,10 @@ struct Comment {
 }
 
 async fn save(State(pool): State<PgPool>, Form(comment): Form<Comment>) -> Response {
-    if comment.text.is_empty() {
-        return (StatusCode::UNPROCESSABLE_ENTITY, show().await).into_response();
+    // A 422 is not stored, so reject here whatever the database would reject.
+    if comment.text.is_empty() || comment.text.contains('\0') {
+        let page = "Please go back, and write a comment.";
+        return (StatusCode::UNPROCESSABLE_ENTITY, page).into_response();
     }
     let Ok(mut connection) = pool.acquire().await else { return unavailable() };
     let insert = sqlx::query("insert into comments values ($1)").bind(comment.text);

@@ -7,7 +7,8 @@ use super::*;
 /// Clicks with each card, and checks that the order stays in its first round.
 async fn click_in_vain(world: &World, tab: &Tab, cards: &[&str]) {
     for card in cards {
-        assert_eq!(tab.pay(card).await.status, 503, "{card}");
+        let status = if matches!(*card, "" | "malformed") { 422 } else { 503 };
+        assert_eq!(tab.pay(card).await.status, status, "{card}");
     }
     assert_eq!(tab.browser.open(&world.order).await.key, tab.key);
 }

@@ -126,7 +126,7 @@ async fn the_loop_charges_each_order_once_despite_duplicates() {
     let payloads = Vec::from_iter(orders.iter().cycle().take(6).map(Order::payload));
     let deliveries = broker::deliver(payloads, support::servers::PATIENCE);
 
-    ended(tokio::spawn(consumer::run(shop.printed(), deliveries, NO_LIMIT))).await.unwrap();
+    ended(tokio::spawn(consumer::run(shop.printed(), deliveries, NO_LIMIT, std::future::pending()))).await.unwrap();
 
     for order in &orders {
         shop.assert_paid_once(order).await;

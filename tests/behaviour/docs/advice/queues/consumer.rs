@@ -16,6 +16,7 @@ pub async fn run(
     shop: Shop,
     deliveries: impl Stream<Item = Result<Delivery>>,
     limit: Duration,
+    stop: impl Future<Output = ()>,
 ) -> Result<()> {
     let store = PostgresStore::new(shop.pool.clone());
     store.migrate_receipts().await?; // Creates the store's tables.
@@ -24,7 +25,8 @@ pub async fn run(
         finish(&once, &shop, &delivery.payload, limit).await;
         delivery.ack().await
     });
-    let result = consumed.await;
+    // In an outage, `finish` would never return. The broker redelivers its message.
+    let result = tokio::select! { result = consumed => result, () = stop => Ok(()) };
     let left = once.drain(Duration::from_secs(20)).await;
     anyhow::ensure!(left == 0, "{left} runs or store writes are unfinished");
     result
@@ -63,7 +65,7 @@ async fn retry(once: &Once, shop: &Shop, json: &[u8], limit: Duration) -> Result
             }
             // Retryable: the store is down, or another consumer has the order.
             OnceError::Refused(reason) if reason.retry_after().is_some() => {}
-            // Non-retryable: for example, the ID was used for another item.
+            // Non-retryable: for example, the key was used with another input.
             _ => return Err(error.flatten()),
         }
         if failing > limit {

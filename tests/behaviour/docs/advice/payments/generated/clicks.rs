@@ -54,6 +54,10 @@ impl Story<'_> {
         match (self.site.handler, status) {
             (Handler::Form, 303) => self.show(browser, Some(&payment.card)).await,
             (Handler::Form, 409 | 503) => self.require(!body.is_empty(), Violation::FalsePage),
+            (Handler::Form, 422) => {
+                let is_true = !body.is_empty() && !self.site.gateway.ledger().has_charged(&payment.card);
+                self.require(is_true, Violation::FalsePage);
+            }
             (Handler::Buy, 201) => self.require(self.is_paid().await, Violation::FalsePage),
             (Handler::Buy, 400 | 402) => {
                 self.require(!self.site.gateway.ledger().has_charged(&payment.card), Violation::FalsePage);

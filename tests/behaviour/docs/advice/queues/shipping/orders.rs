@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use anyhow::Error;
 use sqlx::{PgPool, query};
-use tower_idempotency::{Once, OnceFuture, Store};
+use tower_idempotency::{Once, OnceFuture, StepError, Store};
 
 #[derive(Clone)]
 pub struct Shop {
@@ -23,8 +23,7 @@ pub fn start(store: impl Store, _shop: Shop) -> Once {
 }
 
 pub fn handle(once: &Once, shop: Shop, order: Order) -> OnceFuture<(), Error> {
-    let key = once.key("orders/shipping", &order.id).input(&order.item);
-    key.run(async move |attempt| {
+    once.key_from("orders/shipping", &order.id).run(async move |attempt| {
         let insert = query("insert into shipments values ($1, $2)");
         let shipped = attempt.commit("ship", &shop.pool, async |tx| {
             insert.bind(order.id).bind(order.item).execute(tx).await.map(drop)
@@ -33,7 +32,11 @@ pub fn handle(once: &Once, shop: Shop, order: Order) -> OnceFuture<(), Error> {
     })
 }
 
-/// Return `true` for those of your errors that no retry can fix.
-pub fn is_invalid(_error: &Error) -> bool {
-    false
+/// Returns whether no retry can fix an error. Commits and steps wrap your errors.
+pub fn is_invalid(error: &Error) -> bool {
+    let Some(StepError::Failed(sqlx::Error::Database(error))) = error.downcast_ref()
+    else {
+        return false;
+    };
+    error.code().is_some_and(|code| code.starts_with("22")) // An invalid value.
 }
