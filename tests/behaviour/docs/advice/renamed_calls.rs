@@ -1,0 +1,104 @@
+//! What a deployment that renames a call does to partially completed orders, as `docs/handlers.md` describes.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
+
+use serde::{Deserialize, Serialize};
+use tower_idempotency::{Attempt, MemoryStore, Once, StepError};
+
+type Paid = Result<(), StepError<&'static str>>;
+
+/// One order, and gateways that each deduplicate only their own keys.
+#[derive(Clone)]
+struct Shop {
+    once: Once,
+    charges: Arc<Mutex<BTreeSet<(String, String)>>>,
+}
+
+impl Shop {
+    fn new() -> Self {
+        Self { once: Once::new(MemoryStore::new()).resumable(), charges: Arc::default() }
+    }
+
+    /// Makes an attempt with this version of the handler, and returns whether it has finished the order.
+    async fn run<F>(&self, version: impl FnOnce(Self, Attempt) -> F + Send + 'static) -> bool
+    where
+        F: Future<Output = Paid> + Send + 'static,
+    {
+        let shop = self.clone();
+        self.once.key("orders", "k").run(move |attempt| version(shop, attempt)).await.is_ok()
+    }
+
+    /// The reply to the first attempt is lost.
+    async fn charge(&self, attempt: &Attempt, gateway: &str, key: String) -> Result<(), &'static str> {
+        self.charges.lock().unwrap().insert((gateway.to_owned(), key));
+        if attempt.is_rerun() { Ok(()) } else { Err("timeout") }
+    }
+
+    /// Prefers the gateway "north" in the first attempt, and "south" in later ones.
+    async fn pay(self, attempt: Attempt, decision: &str, step: &str) -> Paid {
+        let healthy = if attempt.is_rerun() { "south" } else { "north" };
+        let gateway = attempt.decide(decision, async || Ok(healthy.to_owned())).await?;
+        attempt.step(step, |key| self.charge(&attempt, &gateway, key)).await
+    }
+
+    /// The version that charges in an item, and whose decision has no field yet.
+    async fn pay_line(self, attempt: Attempt, item: &str) -> Paid {
+        attempt.decide("order", async || Ok(serde_json::json!({}))).await?;
+        attempt.item(item, |key| self.charge(&attempt, "north", key)).await?;
+        Ok(())
+    }
+
+    /// The next version, which renames the item only for new orders.
+    async fn pay_line_by_field(self, attempt: Attempt) -> Paid {
+        #[derive(Serialize, Deserialize)]
+        struct Order {
+            #[serde(default)]
+            has_new_names: bool,
+        }
+        let order = attempt.decide("order", async || Ok(Order { has_new_names: true })).await?;
+        let item = if order.has_new_names { "line 7" } else { "charge 7" };
+        attempt.item(item, |key| self.charge(&attempt, "north", key)).await
+    }
+
+    fn gateways(&self) -> Vec<String> {
+        self.charges.lock().unwrap().iter().map(|(gateway, _)| gateway.clone()).collect()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renamed_step_fails_until_its_name_is_restored() {
+    let shop = Shop::new();
+    assert!(!shop.run(|shop, attempt| shop.pay(attempt, "gateway", "charge")).await);
+    assert!(!shop.run(|shop, attempt| shop.pay(attempt, "gateway", "take payment")).await);
+    assert!(shop.run(|shop, attempt| shop.pay(attempt, "gateway", "charge")).await);
+    assert_eq!(shop.gateways(), ["north"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_order_is_charged_once_only_if_its_decision_keeps_its_name() {
+    for (decision, gateways) in [("gateway", &["north"][..]), ("route", &["north", "south"])] {
+        let shop = Shop::new();
+        assert!(!shop.run(|shop, attempt| shop.pay(attempt, "gateway", "charge")).await);
+        assert!(shop.run(move |shop, attempt| shop.pay(attempt, decision, "charge")).await);
+        assert_eq!(shop.gateways(), gateways);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renamed_item_charges_again() {
+    let shop = Shop::new();
+    assert!(!shop.run(|shop, attempt| shop.pay_line(attempt, "charge 7")).await);
+    shop.run(|shop, attempt| shop.pay_line(attempt, "line 7")).await;
+    assert_eq!(shop.gateways(), ["north", "north"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_item_that_keeps_its_name_for_old_orders_charges_once() {
+    let shop = Shop::new();
+    assert!(!shop.run(|shop, attempt| shop.pay_line(attempt, "charge 7")).await);
+    assert!(shop.run(Shop::pay_line_by_field).await);
+    assert_eq!(shop.gateways(), ["north"]);
+}
