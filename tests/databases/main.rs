@@ -97,6 +97,8 @@ mod receipts {
     mod setup;
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     mod snapshots;
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
+    mod tenant_move;
     mod token_replacement;
     mod tokens;
     mod unresolved_steps;

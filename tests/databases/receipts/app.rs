@@ -199,6 +199,7 @@ pub(super) trait Driver: SqlPool {
 #[async_trait]
 pub(super) trait Transaction: Send {
     async fn execute(&mut self, statement: ReceiptStatement) -> sqlx::Result<()>;
+    async fn run(&mut self, sql: &str) -> sqlx::Result<()>;
     async fn commit(self: Box<Self>) -> sqlx::Result<()>;
 }
 
@@ -221,6 +222,10 @@ macro_rules! driver {
                 // Without a name on PostgreSQL, for PgBouncer.
                 let query = sqlx::query(AssertSqlSafe(statement.sql)).persistent(<$database>::KIND != Kind::Postgres);
                 query.bind(statement.parameter).execute(&mut **self).await.map(drop)
+            }
+
+            async fn run(&mut self, sql: &str) -> sqlx::Result<()> {
+                sqlx::raw_sql(AssertSqlSafe(sql.to_owned())).execute(&mut **self).await.map(drop)
             }
 
             async fn commit(self: Box<Self>) -> sqlx::Result<()> {
