@@ -22,6 +22,7 @@ use actix_web::{
 use futures_util::future::{FutureExt, LocalBoxFuture};
 use serde::{Deserialize, Serialize};
 use sqlx::{PgConnection, PgPool, postgres::PgPoolOptions, query_scalar, raw_sql};
+use tokio::signal;
 use tower_idempotency::{Attempt, IdempotencyLayer, PostgresStore, RunToEndLayer};
 
 const TABLES: &str = "
@@ -60,9 +61,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             .wrap(RunToEndLayer)
     });
 
-    let stop = stop_signal()?;
+    #[cfg(unix)]
+    let mut terminate = signal::unix::signal(signal::unix::SignalKind::terminate())?;
+    #[cfg(windows)]
+    let mut terminate = signal::windows::ctrl_shutdown()?;
     let server = server.shutdown_signal(async move {
-        stop.await;
+        tokio::select! { _ = terminate.recv() => {}, _ = signal::ctrl_c() => {} }
         // The server stops after this, and would drop the handlers whose client has disconnected.
         let drained = idempotency.actix_shutdown(Duration::from_secs(20));
         println!("stopping");
@@ -71,27 +75,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let server = server.bind(env::args().nth(1).unwrap_or_else(|| "127.0.0.1:3000".to_owned()))?;
     println!("listening on http://{}", server.addrs()[0]);
     Ok(server.shutdown_timeout(5).run().await?)
-}
-
-/// Waits for Ctrl-C, or for the SIGTERM that a container gets.
-#[cfg(unix)]
-fn stop_signal() -> io::Result<impl Future<Output = ()>> {
-    use tokio::signal::unix::{SignalKind, signal};
-
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    })
-}
-
-/// Waits for Ctrl-C.
-#[cfg(not(unix))]
-fn stop_signal() -> io::Result<impl Future<Output = ()>> {
-    Ok(async { tokio::signal::ctrl_c().await.expect("Ctrl-C can be awaited") })
 }
 
 /// The decision. It holds everything that the recovery needs, because requests are not stored.

@@ -90,23 +90,15 @@ fn authenticate(head: &Parts) -> Result<User, StatusCode> {
     }
 }
 
-/// Waits for SIGINT or SIGTERM, because platforms stop an instance with either.
-#[cfg(unix)]
+/// Waits for Ctrl-C or SIGTERM, because platforms stop an instance with either. Both are caught from this call on.
 fn stop_signal() -> io::Result<impl Future<Output = ()>> {
+    #[cfg(unix)]
     use tokio::signal::unix::{SignalKind, signal};
-
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+    #[cfg(unix)]
+    let mut signals = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    #[cfg(windows)]
+    let mut signals = (tokio::signal::windows::ctrl_c()?, tokio::signal::windows::ctrl_shutdown()?);
     Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
+        tokio::select! { _ = signals.0.recv() => {}, _ = signals.1.recv() => {} }
     })
-}
-
-/// Waits for Ctrl-C.
-#[cfg(not(unix))]
-fn stop_signal() -> io::Result<impl Future<Output = ()>> {
-    Ok(async { tokio::signal::ctrl_c().await.expect("Ctrl-C can be awaited") })
 }
