@@ -14,8 +14,12 @@ fn store(ctx: &AppContext) -> PostgresStore {
 
 /// The routes of the controller, for `AppRoutes::add_route` in `Hooks::routes`.
 /// `account` authenticates a request, and returns the ID of its user. Without that
-/// scope, two users who send the same key would share a record.
-pub fn routes(ctx: &AppContext, account: fn(&Parts) -> Option<Scope>) -> Routes {
+/// scope, two users who send the same key would share a record. For loco's JWT check,
+/// pass a closure that owns a clone of `ctx`.
+pub fn routes(
+    ctx: &AppContext,
+    account: impl Fn(&Parts) -> Option<Scope> + Send + Sync + 'static,
+) -> Routes {
     // `recommended` also deletes expired keys, or the table would grow forever.
     let layer = IdempotencyLayer::new(store(ctx)).recommended().scope(account);
     let create_charge = async |amount: String| format::text(&amount);
