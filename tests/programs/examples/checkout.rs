@@ -1,4 +1,4 @@
-//! The whole payment of docs/payments.md, with a gateway that is slow, loses replies and reorders its events.
+//! The whole payment of examples/postgres, with a gateway that is slow, loses replies and reorders its events.
 //!
 //! The gateway's ledger is the oracle.
 
