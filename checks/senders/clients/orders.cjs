@@ -5,7 +5,7 @@
 const grpc = require("@grpc/grpc-js");
 
 const [address, config, ...orders] = process.argv.slice(2);
-const options = { "grpc.service_config": config, "grpc.enable_http_proxy": 0 };
+const options = { "grpc.service_config": config, "grpc.max_reconnect_backoff_ms": 5000, "grpc.enable_http_proxy": 0 };
 const client = new grpc.Client(address, grpc.credentials.createInsecure(), options);
 
 // Each message has one short string, as field 1.

@@ -9,7 +9,11 @@ import sys
 import grpc
 
 address, config, *orders = sys.argv[1:]
-options = [("grpc.service_config", config), ("grpc.enable_http_proxy", 0)]
+options = [
+    ("grpc.service_config", config),
+    ("grpc.max_reconnect_backoff_ms", 5000),
+    ("grpc.enable_http_proxy", 0),
+]
 
 with grpc.insecure_channel(address, options) as channel:
     # Each message has one short string, as field 1.

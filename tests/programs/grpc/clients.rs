@@ -22,6 +22,7 @@ use super::{gateway::STAGES, server::CHARGE};
 
 const PAGE: &str = "docs/grpc.md";
 const NODE_CLIENT: &str = "checks/senders/clients/orders.cjs";
+const PYTHON_CLIENT: &str = "checks/senders/clients/orders.py";
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Library {
@@ -52,7 +53,7 @@ impl Calls {
     /// An order is its own key, unless it has the form `KEY=ORDER`.
     pub(super) fn start(library: Library, config: &str, port: u16, orders: Vec<String>) -> Self {
         let (program, script) = match library {
-            Library::Grpcio => ("python3", "checks/senders/clients/orders.py"),
+            Library::Grpcio => ("python3", PYTHON_CLIENT),
             Library::GrpcJs | Library::HastyGrpcJs => ("node", NODE_CLIENT),
         };
         let mut command = Command::new(program);
@@ -130,4 +131,14 @@ fn the_grpc_js_client_creates_its_metadata_as_the_page_says() {
     let page = read(PAGE);
     let printed = page.split('`').find(|code| code.contains("grpc.Metadata")).expect("the page has the call option");
     assert!(read(NODE_CLIENT).contains(printed), "{printed}");
+}
+
+#[test]
+fn both_clients_limit_their_reconnect_backoff_as_the_page_says() {
+    let option = "grpc.max_reconnect_backoff_ms";
+    let page = read(PAGE);
+    let (_, rest) = page.split_once(&format!("`{option}` to ")).expect("the page has the channel option");
+    let limit = rest.split(',').next().unwrap();
+    assert!(read(NODE_CLIENT).contains(&format!(r#""{option}": {limit},"#)), "{limit}");
+    assert!(read(PYTHON_CLIENT).contains(&format!(r#"("{option}", {limit})"#)), "{limit}");
 }
