@@ -93,15 +93,15 @@ async fn the_table_of_the_runbook_creates_and_loses_no_money(mut shop: Shop) {
     for key in ["failed", "late-event", "slow-payout", "reversed-later"] {
         shop.report_failure(reference(key)).await;
     }
-    for line in operator.list().iter().filter(|line| line["unfinished"][0]["name"] == "refund") {
-        let result = shop.refund_manually(&operator.result_of(line, "steps", "charge")["Ok"]["reference"]).await;
-        operator.settle_step(line, "refund", &result);
+    for key in ["failed-refund", "refund-error"] {
+        let line = operator.line_of(key).await;
+        let result = shop.refund_manually(&operator.result_of(&line, "steps", "charge")["Ok"]["reference"]).await;
+        operator.settle_step(line, "refund", &result).await;
     }
-    for line in operator.list().iter().filter(|line| line["unfinished"][0]["name"] == "prepare") {
-        let decision = operator.result_of(line, "steps", "payment");
-        shop.prepare_manually(&line["unfinished"][0]["key"], &decision).await;
-        operator.settle_step(line, "prepare", &decision);
-    }
+    let line = operator.line_of("around-decision").await;
+    let decision = operator.result_of(&line, "steps", "payment");
+    shop.prepare_manually(&line["unfinished"][0]["key"], &decision).await;
+    operator.settle_step(line, "prepare", &decision).await;
     reconcile(&mut operator, &[]).await;
 
     assert!(operator.unused_rows.is_empty(), "{:?}", operator.unused_rows);

@@ -4,15 +4,19 @@ use std::{
     collections::BTreeSet,
     env,
     io::Write,
-    process::{Command, Stdio},
+    process::{Command, Output, Stdio},
+    slice,
+    time::{Duration, Instant},
 };
 
 use serde_json::{Value, json};
-use tokio::task::block_in_place;
+use tokio::{task::block_in_place, time::sleep};
 
 use crate::existing::{gateway::Charge, shop::Shop};
 
 const RUNBOOK: &str = include_str!("../../../../docs/operating.md");
+
+const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A way in which the script departs from the runbook.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -83,6 +87,18 @@ impl<'a> Operator<'a> {
         listed.lines().map(|line| line.parse().unwrap()).collect()
     }
 
+    /// Waits for the line of this key, which the list omits while a recovery runs.
+    pub(super) async fn line_of(&self, key: &str) -> Value {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            if let Some(line) = self.list().into_iter().find(|line| line["key"] == key) {
+                return line;
+            }
+            assert!(Instant::now() < deadline, "{key} is not listed");
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+
     /// Returns the findings for these listed lines.
     pub(super) async fn look_up(&mut self, listed: &[Value]) -> Vec<Value> {
         let mut findings = Vec::new();
@@ -103,19 +119,26 @@ impl<'a> Operator<'a> {
         findings
     }
 
-    pub(super) fn apply(&self, findings: &[Value]) {
+    /// Returns whether every finding was accepted.
+    pub(super) fn apply(&self, findings: &[Value]) -> bool {
         let lines: String = findings.iter().map(|finding| format!("{finding}\n")).collect();
-        for flag in ["--dry-run", "--yes"] {
-            self.run(&["apply", "-", flag], &lines);
-        }
+        self.run(&["apply", "-", "--dry-run"], &lines);
+        self.output(&["apply", "-", "--yes"], &lines).status.success()
     }
 
-    pub(super) fn settle_step(&self, line: &Value, step: &str, result: &Value) {
-        let mut finding = line.clone();
-        finding["action"] = "settle-step".into();
-        finding["step"] = step.into();
-        finding["result"] = result.clone();
-        self.apply(&[finding]);
+    /// Repeats the finding with a new line if a recovery has started since the listing, as the runbook says.
+    pub(super) async fn settle_step(&self, mut line: Value, step: &str, result: &Value) {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            line["action"] = "settle-step".into();
+            line["step"] = step.into();
+            line["result"] = result.clone();
+            if self.apply(slice::from_ref(&line)) {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{line}");
+            line = self.line_of(line["key"].as_str().unwrap()).await;
+        }
     }
 
     /// Returns a saved result from the field `steps` or `receipts`, with the command that the runbook prints.
@@ -156,8 +179,13 @@ impl<'a> Operator<'a> {
         Some(finding)
     }
 
-    /// Runs the CLI, and returns its output. A recovery can get in a finding's way, which the exit code 3 reports.
+    /// Runs the CLI, and returns what it has printed.
     fn run(&self, arguments: &[&str], input: &str) -> String {
+        String::from_utf8(self.output(arguments, input).stdout).unwrap()
+    }
+
+    /// A recovery can get in a finding's way, which the exit code 3 reports.
+    fn output(&self, arguments: &[&str], input: &str) -> Output {
         let mut command = Command::new(env::current_exe().unwrap().with_file_name("idempotency"));
         command.args(arguments).env("IDEMPOTENCY_STORE", &self.shop.url);
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -166,6 +194,6 @@ impl<'a> Operator<'a> {
             process.wait_with_output().unwrap()
         });
         assert!(matches!(output.status.code(), Some(0 | 3)), "{arguments:?}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
+        output
     }
 }
