@@ -338,14 +338,25 @@ impl Run {
             let result = work(Arc::clone(&run)).await;
             run.end(&result).await
         });
-        let (ran, mut ledger) = (ran.await, self.ledger.lock());
+        let call = NestedCall(&self.ledger);
+        let ran = ran.await;
+        drop(call);
+        let mut ledger = self.ledger.lock();
         ledger.call_ends(self.number, &name, ran.is_ok());
         if ledger.is_resumable {
-            // The run around it is half done from now on.
-            ledger.may_be_unknown = true;
             ledger.runs[self.number].has_step |= ran.is_ok();
         }
         ran.map(Ran::into_result).map_err(|_| Failure::Interrupted)
+    }
+}
+
+/// A nested call leaves resumable work half done, also if `try_join` cancels it, because its run continues.
+struct NestedCall<'a>(&'a Ledger);
+
+impl Drop for NestedCall<'_> {
+    fn drop(&mut self) {
+        let mut ledger = self.0.lock();
+        ledger.may_be_unknown |= ledger.is_resumable;
     }
 }
 
