@@ -172,7 +172,8 @@ impl PostgresStore {
     /// [`migrate`](Self::migrate).
     ///
     /// If a connection pooler loses prepared statements, the store logs a warning and switches to
-    /// [`without_prepared_statements`](Self::without_prepared_statements).
+    /// [`without_prepared_statements`](Self::without_prepared_statements). It can overlook a pooler that needs over 3 s
+    /// to serve a second connection, because a pooler in session mode can look the same.
     ///
     /// # Errors
     ///

@@ -73,6 +73,56 @@ async fn a_pooler_that_hands_out_its_sessions_in_turn_is_recognized_with_any_num
     }
 }
 
+/// A pooler that resets its sessions passes over a session whose reset has not finished, which can happen in a rhythm.
+#[tokio::test]
+async fn a_pooler_that_switches_sessions_in_a_rhythm_is_recognized() {
+    let database = Server::shared().database().await;
+    let pool = database.pool(1).await;
+    pool.run("create sequence queries").await;
+    replace_backend_pid(&pool, "(n > 1 and n % 3 = 1)::int4 from nextval('queries') n").await;
+    let pooler = PgBouncer::without_prepared_statements(&database, "");
+    let store = format!("{:?}", PostgresStore::connect(pooler.url()).await.unwrap());
+    assert!(store.contains("Text"), "{store}");
+    assert!(pool.number("select last_value from queries").await > 4, "the rhythm was not used");
+}
+
+/// The probe holds two connections, which may be the application's whole pool.
+#[tokio::test]
+async fn the_probe_for_a_pooler_sends_few_queries_if_they_are_slow() {
+    let database = Server::shared().database().await;
+    let pool = database.pool(1).await;
+    pool.run("create sequence queries").await;
+    replace_backend_pid(&pool, "pg_catalog.pg_backend_pid() from nextval('queries'), pg_sleep(0.05)").await;
+    let pooler = PgBouncer::without_prepared_statements(&database, "pool_mode = session");
+    PostgresStore::connect(pooler.url()).await.unwrap();
+    let queries = pool.number("select last_value from queries").await;
+    assert!((3..=10).contains(&queries), "{queries} queries");
+}
+
+#[tokio::test]
+async fn a_pooler_that_responds_slowly_is_recognized() {
+    let database = Server::shared().database().await;
+    replace_backend_pid(&database.pool(1).await, "pg_catalog.pg_backend_pid() from pg_sleep(2)").await;
+    let pooler = PgBouncer::without_prepared_statements(&database, "server_round_robin = 1");
+    let earlier = pool_behind(&pooler);
+    for transaction in join_all([earlier.begin(), earlier.begin()]).await {
+        transaction.unwrap().rollback().await.unwrap();
+    }
+    let store = format!("{:?}", PostgresStore::connect(pooler.url()).await.unwrap());
+    assert!(store.contains("Text"), "{store}");
+}
+
+#[tokio::test]
+async fn a_pooler_in_session_mode_keeps_prepared_statements_even_without_a_second_session() {
+    for sessions in [1, 4] {
+        let database = Server::shared().database().await;
+        let settings = format!("pool_mode = session\ndefault_pool_size = {sessions}");
+        let pooler = PgBouncer::without_prepared_statements(&database, &settings);
+        let store = format!("{:?}", PostgresStore::connect(pooler.url()).await.unwrap());
+        assert!(store.contains("Prepared"), "{sessions} sessions: {store}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pooler_is_recognized_if_another_client_has_left_prepared_statements_on_its_session() {
     let database = Server::shared().database().await;
@@ -151,6 +201,14 @@ async fn commit(store: Arc<dyn Store>, pool: &PgPool, bytes: usize) {
     })
     .await;
     assert_eq!(answer.unwrap().text(), "x".repeat(bytes));
+}
+
+/// Makes `pg_backend_pid()` select this in the later sessions of the pool's database.
+async fn replace_backend_pid(pool: &PgPool, selection: &str) {
+    pool.run(&format!("create function public.pg_backend_pid() returns int4 language sql as $$select {selection}$$"))
+        .await;
+    let database = &pool.column("select current_database()::text", 0).await[0];
+    pool.run(&format!("alter database {database} set search_path = public, pg_catalog")).await;
 }
 
 fn pool_behind(pooler: &PgBouncer) -> PgPool {
