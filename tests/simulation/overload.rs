@@ -3,6 +3,7 @@
 //!
 //! The plans stay within the conditions that docs/guarantees.md states for that promise, and nothing is excused.
 
+mod busy;
 mod history;
 mod plan;
 mod restart;
@@ -28,4 +29,14 @@ fn no_number_of_failed_claims_lets_a_recovery_send_a_retracted_call_after_a_rest
         report.lock().unwrap().add_history(seed, &plan, &ledger);
     });
     report.require(restart::all_choices());
+}
+
+#[test]
+fn other_ready_tasks_do_not_keep_the_keys_of_an_outage_blocked() {
+    let report = for_each_seed(12, 200, |seed, report| {
+        let plan = busy::Plan::generate(seed);
+        let ledger = on_paused_time(seed, busy::play(seed, &plan));
+        report.lock().unwrap().add_history(seed, &plan, &ledger);
+    });
+    report.require(busy::all_choices());
 }
