@@ -235,9 +235,6 @@
 //! enforce timeouts, and to finish runs whose client has disconnected. While requests run, a helper thread wakes the
 //! runtime a few times per lease, so that timers still fire if a handler blocks a worker thread.
 //!
-//! With Tokio older than 1.49, do not share a layer between runtimes that alternate on one thread, because only one of
-//! those runtimes would renew leases.
-//!
 // If an item's feature is disabled, links to that item lead to the list of features.
 #![cfg_attr(feature = "axum", doc = "[`scope_from`]: IdempotencyLayer::scope_from")]
 #![cfg_attr(not(feature = "actix-web"), doc = "[`ActixMiddleware`]: #features")]
@@ -274,7 +271,6 @@
 
 #[cfg(feature = "client")]
 pub mod client;
-mod deprecated;
 mod fingerprint;
 #[cfg(not(doctest))]
 pub mod guide;
@@ -294,8 +290,6 @@ mod task;
 pub mod testing;
 mod timeout;
 
-#[doc(hidden)]
-pub use deprecated::names::*;
 pub use fingerprint::Fingerprint;
 pub use key::{IdempotencyKey, KeyError, KeySyntax, Profile, Scope, UnknownProfile};
 #[cfg(feature = "actix-web")]

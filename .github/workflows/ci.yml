@@ -78,11 +78,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [lint, licences, features, docs, oldest, models, releases, servers, libraries, long, package, install, stores, upgrades, systems, lowest, newest]
+        group: [lint, licences, features, docs, oldest, models, releases, servers, libraries, long, package, install, stores, systems, lowest, newest]
     steps:
       - uses: actions/checkout@v6
         with:
-          # Several groups compare with earlier releases, or clone the repository. 0 fetches the whole history.
+          # Several groups compare with the previous release, or clone the repository. 0 fetches the whole history.
           fetch-depth: 0
       # The checkout belongs to another user than that of the container.
       - run: git config --global --add safe.directory '*'

@@ -1,7 +1,7 @@
 //! Keyed fingerprints, which nobody can compute without the secret of an `EncryptedStore`.
 //!
-//! The layer keys a fingerprint before its claim, so step keys depend only on the stored value. A recovery, the CLI and
-//! older releases therefore derive the same step keys without the secret.
+//! The layer keys a fingerprint before its claim, so step keys depend only on the stored value. A recovery and the CLI
+//! therefore derive the same step keys without the secret.
 
 use super::Fingerprint;
 use crate::store::RecordId;

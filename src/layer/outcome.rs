@@ -2,7 +2,7 @@
 
 use http::{Extensions, StatusCode, response};
 
-use crate::{deprecated::names::deprecated_outcome, run::FinalWrite};
+use crate::run::FinalWrite;
 
 /// The result of a run, which decides whether its response is stored and what a retry gets.
 ///
@@ -140,7 +140,7 @@ pub(super) struct LayerDefault(pub(super) Outcome);
 
 /// Returns the outcome that the handler has added to its response.
 pub(super) fn stated(head: &response::Parts) -> Option<Outcome> {
-    deprecated_outcome(&head.extensions).or_else(|| head.extensions.get().copied())
+    head.extensions.get().copied()
 }
 
 /// Returns whether a status says that the server has failed, so clients send the same request again.

@@ -1,7 +1,7 @@
 //! The version number of a list of steps, which lets a store detect stale writes.
 //!
 //! The version is the first header of the encoded steps, and has a fixed width. A store can therefore read it at a
-//! fixed offset without an extra column. It is deleted together with the steps, and older releases ignore it.
+//! fixed offset without an extra column. It is deleted together with the steps.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 

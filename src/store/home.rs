@@ -21,17 +21,16 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use tokio::{
-    runtime::{Builder, Handle},
+    runtime::{self, Builder, Handle},
     task::{JoinHandle, JoinSet},
 };
 
 use super::StoreError;
-use crate::task::RuntimeId;
 
 /// Tracks whether a store has moved to the store thread.
 #[derive(Debug)]
 pub(crate) struct Home {
-    first: OnceLock<Option<RuntimeId>>,
+    first: OnceLock<runtime::Id>,
     has_moved: AtomicBool,
 }
 
@@ -53,7 +52,7 @@ impl Home {
         if !self.has_moved()
             && let Ok(runtime) = Handle::try_current()
         {
-            let caller = RuntimeId::of(&runtime);
+            let caller = runtime.id();
             if *self.first.get_or_init(|| caller) != caller {
                 self.has_moved.store(true, Ordering::Relaxed);
             }

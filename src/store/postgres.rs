@@ -7,16 +7,14 @@
 //! The store closes a session that cannot write, for example because its server was demoted or its role lacks a
 //! privilege. If a statement times out, the store uses its next connection to terminate that statement on the server.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, time::Duration};
 
 use sqlx::{PgPool, Postgres, postgres::PgConnectOptions};
 
 use crate::store::{
     StoreError,
     sql::{
-        InvalidIdentifier, SqlTransaction,
-        connections::Connections,
-        identifier,
+        InvalidIdentifier, SqlTransaction, identifier,
         receipts::{ReceiptTable, check_migrated, try_reading},
         server::{Isolation, ServerStore, open_pool},
     },
@@ -421,16 +419,6 @@ impl PostgresStore {
     #[must_use]
     pub fn receipts_ddl(&self) -> String {
         self.body.table.receipts_ddl()
-    }
-
-    pub(crate) fn with_transaction_pool(self, pool: &PgPool) -> Self {
-        let body = self.body.adjust(|own| {
-            own.transaction_pool = Connections::shared(pool, 0);
-            own.dialect.takes_roles = Arc::default();
-            own.dialect.restore_writes = Arc::default();
-            own.dialect.has_snapshots = Arc::default();
-        });
-        Self { body }
     }
 
     fn change(self, change: impl FnOnce(&mut Table)) -> Self {

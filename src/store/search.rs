@@ -19,7 +19,7 @@ const YEAR: u64 = 365 * 24 * 60 * 60;
 // A shorter time is unsafe, because a receipt cannot extend its record's life, and a service may be down for any time.
 pub(crate) const UNTIL_FINISHED: Duration = Duration::from_secs(100 * YEAR);
 
-/// Lifetimes from this value up are markers. Version 0.1.5 reads any of them up to [`UNTIL_FINISHED`] as that marker.
+/// Lifetimes from this value up are markers.
 const LOWEST_MARKER: Duration = Duration::from_secs(50 * YEAR);
 
 /// Replaces any retention that is long enough to be mistaken for a marker.
@@ -43,8 +43,8 @@ pub(crate) enum Kept {
 
 /// Why no recovery can finish a key's work.
 ///
-/// The recovery scan records the reason as a special lifetime of the record. That way the scan rewrites no steps, every
-/// claim removes the mark, and earlier releases only see a record that is kept for centuries.
+/// The recovery scan records the reason as a special lifetime of the record. That way the scan rewrites no steps, and
+/// every claim removes the mark.
 ///
 /// Each value is that lifetime in years. A mark can only replace a mark with a lower value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

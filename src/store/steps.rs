@@ -2,7 +2,7 @@
 //!
 //! Each step is a line that starts with its name as a JSON string. A finished step continues with its position in the
 //! order of finishing, and then with its result as JSON if the result was stored: `"charge" 0 "ch_1"`. An item's line
-//! starts with a space, which releases without items ignore.
+//! starts with a space.
 //!
 //! The `steps-within` header has one entry per line: a hash of the enclosing step's name, `-` if there is no enclosing
 //! step, or nothing if it is unknown. A `!` follows if the result is void.
@@ -18,7 +18,7 @@
 //! A list that an operator has written has the `steps-resume` header instead of a version, so it replaces any other
 //! list. The header is a hash of the operator's fencing token, so it is valid only until the next takeover.
 //!
-//! Older releases that do not know `steps-within`, `steps-notes` or `steps-resume` drop that header.
+//! The lists of older releases may lack any of these headers.
 //!
 //! A list without steps has one line with an empty name. It records that a run has begun its transaction.
 //!
@@ -80,7 +80,7 @@ pub(crate) enum Flag {
     Concurrent = b'j',
     /// The step may have written in a transaction that was open around it.
     InTransaction = b't',
-    /// The step's call has sent nothing. Such a step also has the `Receipt` flag, which earlier releases understand.
+    /// The step's call has sent nothing. This flag counts only together with `Receipt`.
     Unsent = b'n',
     /// The step is an item that started after another had failed, so it may be a fallback with the same side effect.
     AfterFailure = b'f',

@@ -9,9 +9,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::Instant;
-
-use super::RuntimeId;
+use tokio::{
+    runtime::{self, Handle},
+    time::Instant,
+};
 
 /// Each interval is this time, halved up to `HALVINGS` times. The multiples of the longest are then common to all.
 const LONGEST_INTERVAL: Duration = Duration::from_secs(60 * 60);
@@ -21,7 +22,7 @@ const HALVINGS: usize = 4;
 const AWAKE: Duration = Duration::from_secs(30);
 
 /// The time from which the tasks of each runtime count their intervals. Runtimes in tests have their own clocks.
-static EPOCHS: Mutex<Vec<(RuntimeId, Weak<Instant>)>> = Mutex::new(Vec::new());
+static EPOCHS: Mutex<Vec<(runtime::Id, Weak<Instant>)>> = Mutex::new(Vec::new());
 
 /// Says when a task may call the store.
 #[derive(Debug)]
@@ -73,7 +74,7 @@ impl Backoff {
 }
 
 fn epoch() -> Arc<Instant> {
-    let runtime = RuntimeId::current();
+    let runtime = Handle::current().id();
     let mut epochs = EPOCHS.lock().unwrap_or_else(PoisonError::into_inner);
     epochs.retain(|(_, epoch)| epoch.strong_count() > 0);
     let shared = epochs.iter().find(|(other, _)| *other == runtime).and_then(|(_, epoch)| epoch.upgrade());

@@ -12,7 +12,7 @@ use std::{
 
 use serde::Deserialize;
 
-use crate::program::{previous_release, released};
+use crate::program::{built_release, released};
 
 const SEED: &str = "TOWER_IDEMPOTENCY_SEED";
 const SEEDS: &str = "0..6000";
@@ -30,6 +30,7 @@ struct Accepted {
 /// A `feature` is a name that the generator passes to `Dice::allows`. It explains a difference only if the scenario has
 /// no such difference without that feature.
 #[derive(Debug)]
+#[allow(dead_code, reason = "few versions have each kind")]
 enum Change {
     /// `trigger` is a part of the event with which the feature takes effect. Both transcripts have to agree until then.
     Behaviour { feature: &'static str, trigger: &'static str },
@@ -41,34 +42,7 @@ enum Change {
     Cost { feature: &'static str, aspect: Aspect },
 }
 
-const ACCEPTED: &[Accepted] = &[
-    Accepted {
-        release: "0.1.6",
-        change: Change::Behaviour { feature: "forget of a nested key", trigger: "forgets a nested key: Ok(Done)" },
-        changelog: "`forget` lets a nested key run again",
-    },
-    Accepted { release: "0.1.7", change: Change::Code("cookie_not_replayed"), changelog: "`cookie_not_replayed`" },
-    Accepted { release: "0.1.7", change: Change::Code("nested_work_released"), changelog: "`nested_work_released`" },
-    Accepted { release: "0.1.8", change: Change::Code("run_abandoned"), changelog: "`run_abandoned`" },
-    Accepted { release: "0.1.8", change: Change::Code("write_pending"), changelog: "`write_pending`" },
-    Accepted { release: "0.1.8", change: Change::Code("warnings_left_out"), changelog: "`warnings_left_out`" },
-    Accepted {
-        release: "0.1.13",
-        change: Change::Behaviour { feature: "repeated end of a lease", trigger: "ends a lease meets the outage" },
-        changelog: "A retry that got `in-flight` until the lease expired",
-    },
-    Accepted {
-        release: "0.1.13",
-        change: Change::Cost { feature: "repeated end of a lease", aspect: Aspect::MoreCalls },
-        changelog: "Each repeat is one more call of `Store::renew`",
-    },
-    Accepted {
-        release: "0.1.13",
-        change: Change::Repeats { feature: "repeated end of a lease" },
-        changelog: "or counts in `warnings_left_out`",
-    },
-    Accepted { release: "0.1.14", change: Change::Code("run_slow"), changelog: "no longer logs `run_slow`" },
-];
+const ACCEPTED: &[Accepted] = &[];
 
 /// In what a scenario differs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -130,13 +104,9 @@ struct Difference {
 
 #[test]
 #[ignore = "scripts/check-releases builds the release"]
-fn a_build_of_0_1_6_or_later_and_this_version_behave_alike_in_generated_scenarios() {
-    let between = env::var("TOWER_IDEMPOTENCY_BETWEEN").ok();
-    let (release, new) = match between.as_ref().and_then(|both| both.split_once(' ')) {
-        Some((old, new)) => (old, released(new, "differential")),
-        None => (previous_release(), env!("CARGO_BIN_EXE_differential").to_owned()),
-    };
-    let builds = Builds([released(release, "differential"), new]);
+fn the_previous_release_and_this_version_behave_alike_in_generated_scenarios() {
+    let release = built_release();
+    let builds = Builds([released("differential"), env!("CARGO_BIN_EXE_differential").to_owned()]);
     let seeds = env::var(SEED).ok();
     let pairs = builds.run(&[seeds.as_deref().unwrap_or(SEEDS).to_owned()]);
     let count = pairs.len();

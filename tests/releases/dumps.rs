@@ -5,9 +5,10 @@ mod redis;
 mod sql;
 
 use async_trait::async_trait;
+use http::HeaderValue;
 use sqlx::SqlitePool;
 use support::{sql::SqlPool, sqlite};
-use tower_idempotency::SqliteStore;
+use tower_idempotency::{SqliteStore, StoredResponse};
 
 /// The stores whose features are on. SQLite is always one of them.
 pub(super) const STORES: &[&str] = &[
@@ -20,9 +21,6 @@ pub(super) const STORES: &[&str] = &[
     "sqlite",
 ];
 
-/// Removes from a record what an older release does not write.
-pub(super) type Adjust = fn(&[u8]) -> Vec<u8>;
-
 /// The database of one test.
 pub(super) struct Database(Box<dyn Backend>);
 
@@ -32,7 +30,7 @@ trait Backend: Send + Sync {
     fn url(&self) -> String;
     fn dump(&self) -> String;
     async fn load(&self, dump: &str);
-    async fn records(&self, adjust: Adjust) -> Vec<String>;
+    async fn records(&self) -> Vec<String>;
     async fn sql(&self) -> Option<Box<dyn SqlPool>>;
 }
 
@@ -69,8 +67,8 @@ impl Database {
     }
 
     /// Returns the stored bytes of each record in sorted lines, without times and the random token.
-    pub(super) async fn records(&self, adjust: Adjust) -> Vec<String> {
-        let mut lines = self.0.records(adjust).await;
+    pub(super) async fn records(&self) -> Vec<String> {
+        let mut lines = self.0.records().await;
         lines.sort();
         lines
     }
@@ -94,4 +92,20 @@ impl Database {
 
 pub(super) fn sql_stores() -> impl Iterator<Item = &'static str> {
     STORES.iter().copied().filter(|store| *store != "redis")
+}
+
+/// Removes the times at which steps began from a step list, which ends the bytes.
+fn without_times(bytes: &[u8]) -> Vec<u8> {
+    const FIRST_NAME_AT: usize = 22;
+    let Some(name) = bytes.windows(13).position(|name| name == b"steps-version") else { return bytes.to_vec() };
+    let (before, steps) = bytes.split_at(name - FIRST_NAME_AT);
+    let steps = StoredResponse::from_encoded(steps.to_vec()).unwrap();
+    if steps.is_sealed() {
+        return bytes.to_vec();
+    }
+    let mut steps = steps.to_response().unwrap();
+    if let Some(notes) = steps.headers_mut().get_mut("steps-notes") {
+        *notes = HeaderValue::try_from(notes.to_str().unwrap().replace(char::is_numeric, "")).unwrap();
+    }
+    [before, StoredResponse::of(&steps).as_encoded()].concat()
 }

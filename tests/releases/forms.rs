@@ -18,7 +18,7 @@ use tower_idempotency::{IdempotencyLayer, MemoryStore, Store, StoredResponse};
 
 use super::{
     dumps::{Database, STORES},
-    program::{Instance, SHOP, builds_since, released},
+    program::{Instance, SHOP, released},
 };
 
 const STAMP: &str = "idempotent-form";
@@ -87,26 +87,19 @@ async fn navigate(shop: &Instance, preset: &str, path: &str, cart: &str, form: S
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_12_or_later_and_this_version_read_each_others_forms() {
-    for (release, store) in builds_since("0.1.12").into_iter().flat_map(|it| STORES.iter().map(move |on| (it, on))) {
+async fn the_previous_release_and_this_version_read_each_others_forms() {
+    for store in STORES {
         let database = Database::empty(store).await;
-        let [old, new] =
-            [&released(release, "shop"), SHOP].map(|it| Instance::start(it, &[&database.url(), "--migrate"]));
+        let [old, new] = [&released("shop"), SHOP].map(|it| Instance::start(it, &[&database.url(), "--migrate"]));
         let [old, lenient, strict] = [(&old, "form-preset"), (&new, "form-preset"), (&new, "strict-form")];
-        // 0.1.12 neither writes nor reads the path.
-        let other_path = if release == "0.1.12" { 201 } else { 400 };
-        for (writer, reader, other_amount, other_path) in [
-            (old, lenient, 201, other_path),
-            (lenient, old, 201, other_path),
-            (strict, old, 201, other_path),
-            (old, strict, 400, 400),
-            (strict, lenient, 201, 400),
-        ] {
+        for (writer, reader, other_amount) in
+            [(old, lenient, 201), (lenient, old, 201), (strict, old, 201), (old, strict, 400), (strict, lenient, 201)]
+        {
             for (path, cart, amount, status) in [
                 ("/pay", "old", 1, 201),
                 ("/pay", "later", 1, 201),
                 ("/pay", "old", 2, other_amount),
-                ("/delete", "old", 1, other_path),
+                ("/delete", "old", 1, 400),
             ] {
                 let double_click = || async move {
                     let key = uuid::Uuid::new_v4();

@@ -7,7 +7,7 @@ use support::calls::until;
 use super::{
     dumps::{Database, STORES},
     orders::{Order, assert_replays, describe, report},
-    program::{Instance, SHOP, add_golden, builds_since, is_built, read_golden, released, releases_since},
+    program::{Instance, SHOP, add_golden, built_release, read_golden, released, releases_since},
 };
 
 /// Where the first attempt hangs, what an operator then does, and who has made which result in the end.
@@ -74,82 +74,71 @@ async fn half_done_work_of_0_1_5_and_later_is_finished_from_its_dumps() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_4_or_later_leaves_half_done_work_that_this_version_finishes() {
-    for release in builds_since("0.1.4") {
-        for (store, finisher) in STORES.iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
-            let database = Database::empty(store).await;
-            let new = start(SHOP, &database);
-            let keys = kill(start(&released(release, "shop"), &database), &all_cases()).await;
-            operate(&new, &STUCK, &keys).await;
-            assert_finished(&new, &database, &all_cases(), &keys, finisher).await;
-        }
+async fn the_previous_release_leaves_half_done_work_that_this_version_finishes() {
+    for (store, finisher) in STORES.iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
+        let database = Database::empty(store).await;
+        let new = start(SHOP, &database);
+        let keys = kill(start(&released("shop"), &database), &all_cases()).await;
+        operate(&new, &STUCK, &keys).await;
+        assert_finished(&new, &database, &all_cases(), &keys, finisher).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_4_or_later_finishes_the_half_done_work_of_this_version() {
-    for release in builds_since("0.1.4") {
-        for (store, finisher) in STORES.iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
-            let database = Database::empty(store).await;
-            let keys = kill(start(SHOP, &database), &INTERRUPTED).await;
-            let old = start(&released(release, "shop"), &database);
-            assert_finished(&old, &database, &INTERRUPTED, &keys, finisher).await;
-        }
+async fn the_previous_release_finishes_the_half_done_work_of_this_version() {
+    for (store, finisher) in STORES.iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
+        let database = Database::empty(store).await;
+        let keys = kill(start(SHOP, &database), &INTERRUPTED).await;
+        let old = start(&released("shop"), &database);
+        assert_finished(&old, &database, &INTERRUPTED, &keys, finisher).await;
     }
 }
 
 /// One version runs the first attempts and the operator's commands, and the other finishes the work.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_5_or_later_and_this_version_finish_each_others_retracted_settled_and_resumed_steps() {
+async fn the_previous_release_and_this_version_finish_each_others_retracted_settled_and_resumed_steps() {
     let cases = [&STUCK[..], &RETRACTED].concat();
-    for release in builds_since("0.1.5") {
-        let old = released(release, "shop");
-        for (store, finisher) in STORES.iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
-            for [one, other] in [[&old, SHOP], [SHOP, &old]] {
-                let database = Database::empty(store).await;
-                println!("{one} writes first, and a {finisher} finishes");
-                let keys = kill(start(one, &database), &cases).await;
-                operate(&start(one, &database), &cases, &keys).await;
-                assert_finished(&start(other, &database), &database, &cases, &keys, finisher).await;
-            }
+    let old = released("shop");
+    for (store, finisher) in STORES.iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
+        for [one, other] in [[&old, SHOP], [SHOP, &old]] {
+            let database = Database::empty(store).await;
+            println!("{one} writes first, and a {finisher} finishes");
+            let keys = kill(start(one, &database), &cases).await;
+            operate(&start(one, &database), &cases, &keys).await;
+            assert_finished(&start(other, &database), &database, &cases, &keys, finisher).await;
         }
     }
 }
 
-/// 0.1.4 ignores the function, and each later release calls it.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_4_or_later_works_beside_the_function_for_receipts_and_leaves_it_in_place() {
-    for release in builds_since("0.1.4") {
-        let (database, old) = (Database::empty("postgres").await, released(release, "shop"));
-        let shops = [&old, SHOP, &old].map(|program| start(program, &database));
-        let pool = database.pool().await;
-        pool.run(SPY).await;
-        let old_way = if release == "0.1.4" { "statement" } else { "function" };
-        for (number, way) in [old_way, "function", old_way].into_iter().enumerate() {
-            let order = Order::new(&format!("scoped tickets unsearched {number}"), "paid");
-            let first = order.first(&shops[number]).await;
-            assert_eq!(pool.column("delete from ways returning way", 0).await, [way]);
-            assert_replays(order.retry(&shops[(number + 1) % 3], &[]).await, &describe(first));
-        }
+async fn the_previous_release_and_this_version_both_call_the_function_for_receipts() {
+    let (database, old) = (Database::empty("postgres").await, released("shop"));
+    let shops = [&old, SHOP, &old].map(|program| start(program, &database));
+    let pool = database.pool().await;
+    pool.run(SPY).await;
+    for number in 0..shops.len() {
+        let order = Order::new(&format!("scoped tickets unsearched {number}"), "paid");
+        let first = order.first(&shops[number]).await;
+        assert_eq!(pool.column("delete from ways returning way", 0).await, ["function"]);
+        assert_replays(order.retry(&shops[(number + 1) % 3], &[]).await, &describe(first));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
-    for release in releases_since("0.1.5").into_iter().filter(is_built) {
-        for store in STORES {
-            let (database, program) = (Database::empty(store).await, released(release, "shop"));
-            let keys = kill(start(&program, &database), &all_cases()).await;
-            operate(&start(&program, &database), &STUCK, &keys).await;
-            let keys = serde_json::to_string_pretty(&keys).unwrap() + "\n";
-            add_golden(release, &format!("tickets-{store}.dump"), &database.dump());
-            add_golden(release, "tickets.json", &keys);
-            assert_eq!(keys, read_golden(release, "tickets.json"), "all stores give the gateway the same keys");
-        }
+    let release = built_release();
+    for store in STORES {
+        let (database, program) = (Database::empty(store).await, released("shop"));
+        let keys = kill(start(&program, &database), &all_cases()).await;
+        operate(&start(&program, &database), &STUCK, &keys).await;
+        let keys = serde_json::to_string_pretty(&keys).unwrap() + "\n";
+        add_golden(release, &format!("tickets-{store}.dump"), &database.dump());
+        add_golden(release, "tickets.json", &keys);
+        assert_eq!(keys, read_golden(release, "tickets.json"), "all stores give the gateway the same keys");
     }
 }
 
@@ -162,7 +151,6 @@ fn order((ending, operation, _): Case) -> Order {
     Order::new(&format!("{policy}scoped tickets unsearched short-lease wait"), ending)
 }
 
-/// Today's shop adds the function for receipts, and a release must cope with it.
 fn start(program: &str, database: &Database) -> Instance {
     Instance::start(program, &[&database.url(), "--migrate", "--receipts", "--check"])
 }

@@ -201,19 +201,10 @@ pub(super) async fn retry_all(release: &str, first: &Responses, shop: &Instance,
                 let steps = steps.replace("; ran gone, a, b é, book, seat", "; ran c, confirm");
                 let steps = steps.replace("; ran price, pay, choice, label", "; ran c, confirm");
                 assert_eq!(report(&retry), format!("retry run 2{steps}"), "{key}");
-                assert_replays(order.retry(witness, &[]).await, &as_replayed_by(witness, &order, &describe(retry)));
+                assert_replays(order.retry(witness, &[]).await, &describe(retry));
             }
-            _ => assert_replays(retry, &as_replayed_by(shop, &order, &first[&key])),
+            _ => assert_replays(retry, &first[&key]),
         }
-    }
-}
-
-/// 0.1.3 adds the stamp of a later version to a form's replay, as the upgrade notes of 0.1.4 say.
-fn as_replayed_by(instance: &Instance, order: &Order, response: &str) -> String {
-    if instance.program.ends_with("shop-0_1_3") && order.options.contains("form-preset") {
-        response.replacen(" | ", " | idempotent-form: 0; idempotent-form: afb6a6fb560ba14c; ", 1)
-    } else {
-        response.to_owned()
     }
 }
 

@@ -7,7 +7,7 @@ use support::sockets::{Answer, Http, Version};
 use super::{
     dumps::{Database, sql_stores},
     orders::{assert_replays, describe},
-    program::{Instance, add_golden, builds_since, is_built, read_golden, released, releases},
+    program::{Instance, add_golden, built_release, read_golden, released, releases},
 };
 
 const PAYMENTS: &str = env!("CARGO_BIN_EXE_payments");
@@ -41,16 +41,10 @@ async fn the_example_replays_the_payments_of_each_release_and_takes_new_ones() {
 /// The example runs in transactional mode.
 #[tokio::test]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_1_or_later_shares_its_payments_in_both_directions() {
-    for release in builds_since("0.1.1") {
-        share_payments_with(release).await;
-    }
-}
-
-async fn share_payments_with(release: &str) {
+async fn the_previous_release_shares_its_payments_in_both_directions() {
     for store in sql_stores() {
         let database = Database::empty(store).await;
-        let both = [PAYMENTS, &released(release, "payments")].map(|program| start(program, &database));
+        let both = [PAYMENTS, &released("payments")].map(|program| start(program, &database));
         for number in 0..2 {
             let first = describe(pay(&both[number], number).await);
             assert_replays(pay(&both[1 - number], number).await, &first);
@@ -64,17 +58,16 @@ async fn share_payments_with(release: &str) {
 #[tokio::test]
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
-    for release in releases().filter(is_built) {
-        for store in sql_stores() {
-            let database = Database::empty(store).await;
-            let example = start(&released(release, "payments"), &database);
-            let responses = [pay(&example, 0).await, pay(&example, 1).await, pay(&example, 2).await];
-            assert!(responses.iter().all(|response| response.status == 201), "{responses:?}");
-            let seen = json!([responses.map(describe), get(&example, "/v1/charges").await]);
-            drop(example);
-            add_golden(release, &format!("payments-{store}.json"), &format!("{seen:#}\n"));
-            add_golden(release, &format!("payments-{store}.dump"), &database.dump());
-        }
+    let release = built_release();
+    for store in sql_stores() {
+        let database = Database::empty(store).await;
+        let example = start(&released("payments"), &database);
+        let responses = [pay(&example, 0).await, pay(&example, 1).await, pay(&example, 2).await];
+        assert!(responses.iter().all(|response| response.status == 201), "{responses:?}");
+        let seen = json!([responses.map(describe), get(&example, "/v1/charges").await]);
+        drop(example);
+        add_golden(release, &format!("payments-{store}.json"), &format!("{seen:#}\n"));
+        add_golden(release, &format!("payments-{store}.dump"), &database.dump());
     }
 }
 

@@ -12,7 +12,6 @@ pub(super) const SHOP: &str = env!("CARGO_BIN_EXE_shop");
 
 /// A process that serves HTTP. It is killed as by `kill -9` when this is dropped.
 pub(super) struct Instance {
-    pub(super) program: String,
     pub(super) running: Running,
     pub(super) url: String,
     /// One connection for all orders, because a handshake costs more than most of them.
@@ -22,15 +21,13 @@ pub(super) struct Instance {
 impl Instance {
     pub(super) fn start(program: &str, arguments: &[&str]) -> Self {
         let running = Running::start_quietly(Command::new(program).args(arguments));
-        Self { program: program.to_owned(), url: running.url(), running, http: Http::new(Version::Http2) }
+        Self { url: running.url(), running, http: Http::new(Version::Http2) }
     }
 }
 
 /// A line of `versions.txt`.
 pub(super) struct Release {
     pub(super) version: &'static str,
-    /// `None` until the version is released.
-    pub(super) commit: Option<&'static str>,
     /// Its folder in `tests/golden`. A version without a new stored format has none.
     golden: Option<&'static str>,
 }
@@ -39,14 +36,14 @@ pub(super) struct Release {
 pub(super) fn versions() -> Vec<Release> {
     let release = |line: &'static str| {
         let mut words = line.split(' ');
-        Release { version: words.next().unwrap(), commit: words.next(), golden: words.next() }
+        Release { version: words.next().unwrap(), golden: words.nth(1) }
     };
     include_str!("versions.txt").lines().map(release).collect()
 }
 
-/// Returns the newest release, or the one before it if the source has not changed since.
-pub(super) fn previous_release() -> &'static str {
-    env::var("TOWER_IDEMPOTENCY_PREVIOUS").expect("set by scripts/check-releases").leak()
+/// Returns the release that `scripts/check-releases` has built.
+pub(super) fn built_release() -> &'static str {
+    env::var("TOWER_IDEMPOTENCY_RELEASE").expect("set by scripts/check-releases").leak()
 }
 
 /// Returns the releases that have golden data, oldest first.
@@ -64,19 +61,6 @@ pub(super) fn releases_after(previous: &str) -> Vec<&'static str> {
     Vec::from_iter(releases().filter(|release| !is_since(previous, release)))
 }
 
-/// Returns whether `scripts/check-releases` has built a release.
-pub(super) fn is_built(release: &&str) -> bool {
-    let built = env::var("TOWER_IDEMPOTENCY_BUILDS").expect("set by scripts/check-releases");
-    built.split_whitespace().any(|version| version == *release)
-}
-
-/// Returns the releases from this one on that are built, always with the previous release.
-pub(super) fn builds_since(first: &str) -> Vec<&'static str> {
-    assert!(is_built(&previous_release()), "the previous release has not been built");
-    let all = versions().into_iter().map(|release| release.version);
-    all.filter(is_built).filter(|release| is_since(release, first)).collect()
-}
-
 pub(super) fn has_receipts(release: &str) -> bool {
     is_since(release, "0.1.2")
 }
@@ -86,11 +70,10 @@ fn is_since(version: &str, first: &str) -> bool {
     position(version) >= position(first)
 }
 
-/// Returns the path of a program that `scripts/check-releases` has built from a release.
-pub(super) fn released(release: &str, name: &str) -> String {
-    println!("with the {name} of {release}");
+/// Returns the path of a program of the [`built_release`].
+pub(super) fn released(name: &str) -> String {
     let folder = env::var("TOWER_IDEMPOTENCY_RELEASES").expect("set by scripts/check-releases");
-    format!("{folder}/{name}-{}", release.replace('.', "_"))
+    format!("{folder}/released-{name}")
 }
 
 pub(super) fn read_golden(release: &str, name: &str) -> String {

@@ -7,7 +7,7 @@ use support::calls::until;
 use super::{
     dumps::{Database, STORES},
     orders::{Order, report},
-    program::{Instance, SHOP, add_golden, builds_since, is_built, read_golden, released, releases_after},
+    program::{Instance, SHOP, add_golden, built_release, read_golden, released, releases_after},
 };
 
 /// The options of a payout whose charge fails, what happens next, and the start of its listing afterwards.
@@ -68,29 +68,27 @@ async fn forget_finds_the_nested_copies_of_0_1_7_and_later() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "scripts/check-releases builds the release"]
-async fn a_build_of_0_1_6_or_later_and_this_version_share_nested_results() {
-    for release in builds_since("0.1.6") {
-        let old = released(release, "shop");
-        // The programs that make the first attempts, the operation of today's shop, and the program that finishes.
-        let cases: [(&[&str], _, &str, _); 5] = [
-            (&[&old], "expire", SHOP, "first"),
-            (&[SHOP], "expire", &old, "first"),
-            (&[SHOP], "forget", &old, "retry"),
-            (&[SHOP, &old], "forget", SHOP, "retry"),
-            (&[&old, SHOP], "forget", SHOP, "retry"),
-        ];
-        for store in STORES {
-            for (writers, operation, finisher, mail) in cases {
-                let database = Database::empty(store).await;
-                let start = |program| Instance::start(program, &[&database.url(), "--migrate", "--receipts"]);
-                for writer in writers {
-                    assert_eq!(order(NESTED).first(&start(writer)).await.status, 502);
-                }
-                operate(&start(SHOP), NESTED, operation, &MAIL).await;
-                let retry = order(NESTED).retry(&start(finisher), &[]).await;
-                let expected = format!("payout first, mail {mail}, charge retry");
-                assert_eq!(report(&retry), expected, "{store}: {writers:?}, {operation}, {finisher}");
+async fn the_previous_release_and_this_version_share_nested_results() {
+    let old = released("shop");
+    // The programs that make the first attempts, the operation of today's shop, and the program that finishes.
+    let cases: [(&[&str], _, &str, _); 5] = [
+        (&[&old], "expire", SHOP, "first"),
+        (&[SHOP], "expire", &old, "first"),
+        (&[SHOP], "forget", &old, "retry"),
+        (&[SHOP, &old], "forget", SHOP, "retry"),
+        (&[&old, SHOP], "forget", SHOP, "retry"),
+    ];
+    for store in STORES {
+        for (writers, operation, finisher, mail) in cases {
+            let database = Database::empty(store).await;
+            let start = |program| Instance::start(program, &[&database.url(), "--migrate", "--receipts"]);
+            for writer in writers {
+                assert_eq!(order(NESTED).first(&start(writer)).await.status, 502);
             }
+            operate(&start(SHOP), NESTED, operation, &MAIL).await;
+            let retry = order(NESTED).retry(&start(finisher), &[]).await;
+            let expected = format!("payout first, mail {mail}, charge retry");
+            assert_eq!(report(&retry), expected, "{store}: {writers:?}, {operation}, {finisher}");
         }
     }
 }
@@ -103,12 +101,11 @@ async fn add_missing_dumps() {
         let (database, lookups) = write(SHOP, store).await;
         assert_understood(&Database::load(store, &database.dump()).await, &lookups).await;
 
-        for release in releases_after("0.1.5").into_iter().filter(is_built) {
-            let (database, lookups) = write(&released(release, "shop"), store).await;
-            let lookups = serde_json::to_string_pretty(&lookups).unwrap() + "\n";
-            add_golden(release, &format!("payouts-{store}.dump"), &database.dump());
-            add_golden(release, &format!("payouts-{store}.json"), &lookups);
-        }
+        let release = built_release();
+        let (database, lookups) = write(&released("shop"), store).await;
+        let lookups = serde_json::to_string_pretty(&lookups).unwrap() + "\n";
+        add_golden(release, &format!("payouts-{store}.dump"), &database.dump());
+        add_golden(release, &format!("payouts-{store}.json"), &lookups);
     }
 }
 

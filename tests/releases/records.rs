@@ -13,12 +13,10 @@ use tokio::runtime::Builder;
 use tower_idempotency::{IdempotencyKey, IdempotencyLayer, KeyStatus, Store, store::RecordId};
 
 use super::{
-    dumps::{Adjust, Database, STORES},
-    older_bytes::{as_in_0_1_3, as_in_0_1_4, as_in_0_1_5, without_new_headers, without_times},
+    dumps::{Database, STORES},
     orders::{Order, bookings, place_all, report, retry_all},
     program::{
-        Instance, SHOP, add_golden, builds_since, has_receipts, is_built, read_golden, released, releases,
-        releases_after, releases_since,
+        Instance, SHOP, add_golden, built_release, has_receipts, read_golden, released, releases, releases_since,
     },
 };
 
@@ -45,38 +43,20 @@ fn records_of_0_1_2_and_later_work_with_and_without_migrate() {
     });
 }
 
-/// So 0.1.1 can read them. This test needs no build of the release.
+/// A change of these bytes is a new stored format, which needs new golden data.
 #[tokio::test(flavor = "multi_thread")]
-async fn new_records_have_the_bytes_that_0_1_1_wrote() {
-    compare_new_records("0.1.1", 31, without_new_headers).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_records_have_the_bytes_that_0_1_2_wrote() {
-    compare_new_records("0.1.2", 52, without_new_headers).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_records_have_the_bytes_that_0_1_3_wrote() {
-    compare_new_records("0.1.3", 78, as_in_0_1_3).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_records_have_the_bytes_that_0_1_4_wrote() {
-    compare_new_records("0.1.4", 87, as_in_0_1_4).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_records_have_the_bytes_that_0_1_5_wrote() {
-    compare_new_records("0.1.5", 87, as_in_0_1_5).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_records_have_the_bytes_that_0_1_6_and_later_wrote() {
-    for release in releases_since("0.1.6") {
-        let count = if ["0.1.6", "0.1.7"].contains(&release) { 87 } else { 91 };
-        let has_action = releases_after("0.1.12").contains(&release);
-        compare_new_records(release, count, if has_action { without_times } else { as_in_0_1_5 }).await;
+async fn new_records_have_the_bytes_of_the_newest_golden_data() {
+    let release = releases().last().unwrap();
+    for store in STORES {
+        let (old, new) = (load(release, store).await, Database::empty(store).await);
+        let shop = start_and_migrate(SHOP, release, &new);
+        place_all(release, &shop).await;
+        let (old, new) = (old.records().await, new.records().await);
+        assert_eq!((old.len(), new.len()), (91, 91));
+        // Encrypted records have a random nonce.
+        for (old, new) in old.iter().zip(&new).filter(|(old, _)| !old.contains("encrypted")) {
+            assert_eq!(new, old);
+        }
     }
 }
 
@@ -179,9 +159,8 @@ async fn an_interrupted_record_can_be_settled_or_released() {
     }
 }
 
-/// Otherwise 0.1.1 could not continue the run, or would send the gateway other keys.
 #[tokio::test]
-async fn a_takeover_of_an_older_record_has_the_fingerprint_and_step_keys_of_0_1_1() {
+async fn a_takeover_sends_the_same_step_keys_whichever_release_has_written_the_record() {
     let order = Order::new("plain", "interrupted");
     for store in STORES {
         let mut results = Vec::new();
@@ -191,42 +170,47 @@ async fn a_takeover_of_an_older_record_has_the_fingerprint_and_step_keys_of_0_1_
             let run = report(&order.retry(&shop, &[("x-options", "steps"), ("x-ending", "interrupted")]).await);
             assert!(run.starts_with("retry run 2, charge retry "), "{run}");
             assert_eq!(order.retry(&shop, &[("cookie", "session=bob")]).await.problem(), "key-reused");
-            results.push((
-                run,
-                database
-                    .records(without_new_headers)
-                    .await
-                    .into_iter()
-                    .find(|line| line.contains("plain-interrupted"))
-                    .unwrap(),
-            ));
+            results.push(run);
         }
         assert!(results.windows(2).all(|pair| pair[0] == pair[1]), "{results:#?}");
     }
 }
 
-/// Each version finishes the runs that the other one interrupted after steps, and since 0.1.2 after items and receipts.
+/// Each version finishes the runs that the other one interrupted after steps, items and receipts.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_1_or_later_shares_a_store_in_both_directions() {
-    for release in builds_since("0.1.1") {
-        share_stores_with(release).await;
+async fn the_previous_release_shares_a_store_in_both_directions() {
+    let release = built_release();
+    let old = released("shop");
+    for store in STORES {
+        for programs in [[&old, SHOP], [SHOP, &old]] {
+            let database = Database::empty(store).await;
+            println!("{} writes first", programs[0]);
+            let shops = programs.map(|program| start_and_migrate(program, release, &database));
+            let first = place_all(release, &shops[0]).await;
+            retry_all(release, &first, &shops[1], &shops[0]).await;
+            assert_booked_once(release, &database).await;
+
+            let order = Order::new("wait steps", "paid");
+            let race = join_all(shops.iter().cycle().take(16).map(|shop| order.first(shop))).await;
+            assert!(race.iter().all(|response| response.status == 201), "{race:?}");
+            assert_eq!(race.iter().filter(|response| !response.is_replay()).count(), 1);
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
-    for release in releases().filter(is_built) {
-        for store in STORES {
-            let database = Database::empty(store).await;
-            let shop = start_and_migrate(&released(release, "shop"), release, &database);
-            let responses = serde_json::to_string_pretty(&place_all(release, &shop).await).unwrap() + "\n";
-            drop(shop);
-            add_golden(release, &format!("shop-{store}.dump"), &database.dump());
-            add_golden(release, "shop.json", &responses);
-            assert_eq!(responses, read_golden(release, "shop.json"), "all stores give the same responses");
-        }
+    let release = built_release();
+    for store in STORES {
+        let database = Database::empty(store).await;
+        let shop = start_and_migrate(&released("shop"), release, &database);
+        let responses = serde_json::to_string_pretty(&place_all(release, &shop).await).unwrap() + "\n";
+        drop(shop);
+        add_golden(release, &format!("shop-{store}.dump"), &database.dump());
+        add_golden(release, "shop.json", &responses);
+        assert_eq!(responses, read_golden(release, "shop.json"), "all stores give the same responses");
     }
 }
 
@@ -246,39 +230,6 @@ async fn retry_from_dumps(release: &str) {
             let order = Order::new("new steps", "interrupted");
             assert!(report(&order.first(&shop).await).starts_with("first run 1, charge first "));
             assert!(report(&order.retry(&shop, &[]).await).starts_with("retry run 2, charge first "));
-        }
-    }
-}
-
-async fn compare_new_records(release: &str, count: usize, adjust: Adjust) {
-    for store in STORES {
-        let (old, new) = (load(release, store).await, Database::empty(store).await);
-        let shop = start_and_migrate(SHOP, release, &new);
-        place_all(release, &shop).await;
-        let (old, new) = (old.records(adjust).await, new.records(adjust).await);
-        assert_eq!((old.len(), new.len()), (count, count));
-        // Encrypted records have a random nonce.
-        for (old, new) in old.iter().zip(&new).filter(|(old, _)| !old.contains("encrypted")) {
-            assert_eq!(new, old);
-        }
-    }
-}
-
-async fn share_stores_with(release: &str) {
-    let old = released(release, "shop");
-    for store in STORES {
-        for programs in [[&old, SHOP], [SHOP, &old]] {
-            let database = Database::empty(store).await;
-            println!("{} writes first", programs[0]);
-            let shops = programs.map(|program| start_and_migrate(program, release, &database));
-            let first = place_all(release, &shops[0]).await;
-            retry_all(release, &first, &shops[1], &shops[0]).await;
-            assert_booked_once(release, &database).await;
-
-            let order = Order::new("wait steps", "paid");
-            let race = join_all(shops.iter().cycle().take(16).map(|shop| order.first(shop))).await;
-            assert!(race.iter().all(|response| response.status == 201), "{race:?}");
-            assert_eq!(race.iter().filter(|response| !response.is_replay()).count(), 1);
         }
     }
 }

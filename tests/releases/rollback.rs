@@ -1,4 +1,4 @@
-//! Checks what `CHANGELOG.md` says about rolling back, by running builds of earlier releases.
+//! Checks what `CHANGELOG.md` says about rolling back, by running the previous release.
 
 use std::process::Command;
 
@@ -8,26 +8,16 @@ use support::{calls::until, sockets::Answer};
 use super::{
     dumps::{Database, STORES},
     orders::{Order, assert_replays, bookings_of, describe, report},
-    program::{Instance, SHOP, builds_since, released},
+    program::{Instance, SHOP, released},
 };
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_2_or_later_and_this_version_continue_each_others_killed_runs() {
-    let kinds = ["plain", "scoped encrypted", "once", "scoped recommended", "recoverable commit-item"];
-    for release in builds_since("0.1.2") {
-        // The last two options came with 0.1.3.
-        continue_killed_runs(release, if release == "0.1.2" { &kinds[..3] } else { &kinds }).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_3_or_later_and_this_version_continue_each_others_resumable_runs() {
+async fn the_previous_release_and_this_version_continue_each_others_resumable_runs() {
     let kinds = ["scoped resumable", "scoped encrypted resumable", "once scoped resumable"];
     let orders = kinds.map(|kind| Order::new(&format!("{kind} items receipts short-lease wait"), "stuck"));
-    for (release, store) in on_each(builds_since("0.1.3"), STORES) {
-        let old = released(release, "shop");
+    for store in STORES {
+        let old = released("shop");
         for [one, other] in [[&old, SHOP], [SHOP, &old]] {
             let database = Database::empty(store).await;
             let (shop, mut results) = (start(one, &database), Vec::new());
@@ -47,10 +37,10 @@ async fn a_build_of_0_1_3_or_later_and_this_version_continue_each_others_resumab
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_4_or_later_resumes_a_step_that_an_operator_has_settled_or_retracted() {
-    for (release, store) in on_each(builds_since("0.1.4"), &["postgres", "sqlite"]) {
+async fn the_previous_release_resumes_a_step_that_an_operator_has_settled_or_retracted() {
+    for store in &["postgres", "sqlite"] {
         let database = Database::empty(store).await;
-        let old = start(&released(release, "shop"), &database);
+        let old = start(&released("shop"), &database);
         for (command, charged_by) in
             [(&["settle-step", "--result", r#""hand ch_1""#][..], "hand"), (&["retract-step"], "retry")]
         {
@@ -68,8 +58,11 @@ async fn a_build_of_0_1_4_or_later_resumes_a_step_that_an_operator_has_settled_o
 }
 
 /// Each instance migrates and checks the tables that the one before it has filled.
-async fn continue_killed_runs(release: &str, kinds: &[&str]) {
-    let old = released(release, "shop");
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn the_previous_release_and_this_version_continue_each_others_killed_runs() {
+    let kinds = ["plain", "scoped encrypted", "once", "scoped recommended", "recoverable commit-item"];
+    let old = released("shop");
     let order = |kind| Order::new(&format!("{kind} items receipts steps short-lease wait"), "stuck");
     let orders = Vec::from_iter(kinds.iter().map(order));
     for store in STORES {
@@ -104,10 +97,9 @@ async fn continue_killed_runs(release: &str, kinds: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_2_or_later_continues_what_the_new_options_have_stored() {
-    for (release, store) in on_each(builds_since("0.1.2"), STORES) {
-        let (database, new, old) = both_versions(release, store).await;
-        // The old shop ignores the options that it does not know.
+async fn the_previous_release_continues_the_interrupted_runs_of_this_version() {
+    for store in STORES {
+        let (database, new, old) = both_versions(store).await;
         let options = ["scoped semantic recommended", "scoped extracted-scope", "recoverable", "commit-item"];
         let orders = options.map(|options| Order::new(&format!("{options} items receipts steps"), "interrupted"));
         for order in &orders {
@@ -124,8 +116,8 @@ async fn a_build_of_0_1_2_or_later_continues_what_the_new_options_have_stored() 
             // A step that was interrupted reports its key.
             let key = if first == "stumbled" { "" } else { &first };
             let retry = order.retry(&old, &[]).await;
-            if ending == "name-twice" && release != "0.1.2" {
-                // A later release sees that the result is void, so the shop panics as today's does.
+            if ending == "name-twice" {
+                // The result is void, so the shop panics.
                 assert!(retry.status == 418 && retry.text().contains("Changed("), "{retry:?}");
             } else {
                 let retry = report(&retry);
@@ -133,7 +125,7 @@ async fn a_build_of_0_1_2_or_later_continues_what_the_new_options_have_stored() 
             }
         }
 
-        if store != "redis" {
+        if *store != "redis" {
             // The encryption of a response depends on the token.
             let order = Order::new("encrypted", "rolled-back");
             let first = order.first(&new).await;
@@ -145,9 +137,9 @@ async fn a_build_of_0_1_2_or_later_continues_what_the_new_options_have_stored() 
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_2_or_later_runs_a_forgotten_key_again_but_no_erased_one() {
-    for (release, store) in on_each(builds_since("0.1.2"), STORES) {
-        let (_database, new, old) = both_versions(release, store).await;
+async fn the_previous_release_runs_a_forgotten_key_again_but_no_erased_one() {
+    for store in STORES {
+        let (_database, new, old) = both_versions(store).await;
         let marked = Order::new("status-only", "paid");
         assert_eq!(marked.first(&new).await.status, 201);
         assert_eq!(marked.retry(&old, &[]).await.problem(), "not-replayable");
@@ -164,61 +156,28 @@ async fn a_build_of_0_1_2_or_later_runs_a_forgotten_key_again_but_no_erased_one(
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_2_refuses_a_retry_until_it_compares_as_this_version_does() {
-    let (_database, new, old) = both_versions("0.1.2", "sqlite").await;
-    for (options, adjusted) in [
-        ("scoped recommended", "scoped semantic"),
-        ("body-webhook semantic", "body-webhook"),
-        ("agentic semantic", "agentic"),
-    ] {
-        let order = Order::new(options, "paid");
-        let first = order.first(&new).await;
-        let refusal = order.retry(&old, &[]).await;
-        assert!(["key-reused", "idempotency_conflict"].iter().any(|code| refusal.text().contains(code)), "{refusal:?}");
-        assert_replays(order.retry(&old, &[("x-options", adjusted)]).await, &describe(first));
-    }
-}
-
-/// This is why `recover` has to wait until no old instance is left.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_2_does_not_see_that_a_recovery_has_begun() {
-    let (_database, new, old) = both_versions("0.1.2", "sqlite").await;
-    let order = Order::new("recovering steps short-lease wait", "interrupted");
+async fn the_previous_release_sees_that_a_recovery_has_begun() {
+    let (_database, new, old) = both_versions("sqlite").await;
+    let order = Order::new("scoped recovering steps short-lease", "interrupted");
     assert!(report(&order.first(&new).await).starts_with("first run 1"));
     assert_eq!(new.running.next_line().unwrap(), "refunding");
     drop(new);
-    let retry = report(&order.retry(&old, &[]).await);
-    assert!(retry.starts_with("retry run ") && retry.contains(", charge first "), "{retry}");
+    let status = async || order.retry(&old, &[("x-options", "scoped"), ("x-operation", "status")]).await;
+    until("the lease has ended", async || status().await.text().starts_with("Interrupted").then_some(())).await;
+    let retry = order.retry(&old, &[("x-options", "scoped steps")]).await;
+    assert!(retry.status == 409 && retry.text().contains("in-flight"), "{retry:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_3_or_later_sees_that_a_recovery_has_begun() {
-    for release in builds_since("0.1.3") {
-        let (_database, new, old) = both_versions(release, "sqlite").await;
-        let order = Order::new("scoped recovering steps short-lease", "interrupted");
-        assert!(report(&order.first(&new).await).starts_with("first run 1"));
-        assert_eq!(new.running.next_line().unwrap(), "refunding");
-        drop(new);
-        let status = async || order.retry(&old, &[("x-options", "scoped"), ("x-operation", "status")]).await;
-        until("the lease has ended", async || status().await.text().starts_with("Interrupted").then_some(())).await;
-        let retry = order.retry(&old, &[("x-options", "scoped steps")]).await;
-        assert!(retry.status == 409 && retry.text().contains("in-flight"), "{retry:?}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
-async fn a_build_of_0_1_7_or_later_shares_a_table_with_keyed_fingerprints_and_no_step_changes_its_key() {
+async fn the_previous_release_shares_a_table_with_keyed_fingerprints_and_no_step_changes_its_key() {
     const KEYED: &str = "scoped encrypted recommended keyed steps";
     let order = |name| Order::new(&format!("{KEYED} {name}"), "in-first-step");
     let assert_resumed = |retry: &Answer, sent: &str| {
         assert!(report(retry).starts_with(&format!("retry run 2, charge retry {sent},")), "{sent}: {retry:?}");
     };
-    for (release, store) in on_each(builds_since("0.1.7"), STORES) {
-        // The shop of 0.1.7 ignores the option.
-        let (_database, new, old) = both_versions(release, store).await;
+    for store in STORES {
+        let (_database, new, old) = both_versions(store).await;
 
         let from_old = order("from-old");
         let sent = report(&from_old.first(&old).await);
@@ -228,9 +187,6 @@ async fn a_build_of_0_1_7_or_later_shares_a_table_with_keyed_fingerprints_and_no
 
         let from_new = order("from-new");
         let sent = report(&from_new.first(&new).await);
-        if release == "0.1.7" {
-            assert_eq!(from_new.retry(&old, &[]).await.problem(), "key-reused");
-        }
         assert_resumed(
             &from_new.retry(&new, &[("x-options", "scoped encrypted rotated recommended steps")]).await,
             &sent,
@@ -245,11 +201,6 @@ async fn a_build_of_0_1_7_or_later_shares_a_table_with_keyed_fingerprints_and_no
     }
 }
 
-/// Pairs each release with each store.
-fn on_each(releases: Vec<&'static str>, stores: &[&'static str]) -> Vec<(&'static str, &'static str)> {
-    releases.into_iter().flat_map(|release| stores.iter().map(move |store| (release, *store))).collect()
-}
-
 /// Runs a command of today's CLI that has to succeed without a warning, and returns its output.
 fn cli(database: &Database, arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
@@ -258,9 +209,9 @@ fn cli(database: &Database, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn both_versions(release: &str, store: &str) -> (Database, Instance, Instance) {
+async fn both_versions(store: &str) -> (Database, Instance, Instance) {
     let database = Database::empty(store).await;
-    let (new, old) = (start(SHOP, &database), start(&released(release, "shop"), &database));
+    let (new, old) = (start(SHOP, &database), start(&released("shop"), &database));
     (database, new, old)
 }
 

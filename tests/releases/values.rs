@@ -15,10 +15,11 @@ use sha2::{Digest, Sha256};
 use tower::ServiceExt;
 use tower_idempotency::{
     Attempt, Fingerprint, Fingerprinter, IdempotencyKey, IdempotencyLayer, KeySource, MemoryStore, Once, Scope, Store,
+    StoredResponse,
     store::{Record, RecordId, State},
 };
 
-use super::{older_bytes::without_new_headers, program::read_golden};
+use super::program::read_golden;
 
 type Headers = &'static [(&'static str, &'static str)];
 type Layer = IdempotencyLayer<Arc<MemoryStore>>;
@@ -92,7 +93,7 @@ async fn inputs_step_keys_stored_steps_and_results_of_once_are_those_of_the_rele
         work.clone().run(order).await.unwrap_err();
         let Record { fingerprint, steps, .. } = store.lookup(&id).await.unwrap().unwrap();
         lines.push(format!("{inputs:?} fingerprint {}", hex::encode(fingerprint.as_bytes())));
-        lines.push(format!("{inputs:?} steps {}", without_new_headers(steps.unwrap().as_encoded()).escape_ascii()));
+        lines.push(format!("{inputs:?} steps {}", without_new_headers(&steps.unwrap()).escape_ascii()));
 
         work.run(order).await.unwrap();
         let State::Completed(result) = store.lookup(&id).await.unwrap().unwrap().state else { panic!("no result") };
@@ -153,7 +154,7 @@ async fn stored_items_and_their_keys_are_those_of_0_1_2() {
     };
     work.run(refund).await.unwrap_err();
     let steps = store.lookup(&id).await.unwrap().unwrap().steps.unwrap();
-    let lines = [format!("{} {}", id.key().as_str(), without_new_headers(steps.as_encoded()).escape_ascii())];
+    let lines = [format!("{} {}", id.key().as_str(), without_new_headers(&steps).escape_ascii())];
     let within = &hex::encode(Sha256::digest("line \"é\""))[..16];
     let added = steps.to_response().unwrap().into_parts().0.headers;
     assert_eq!(added["steps-within"], format!("-,-,{within},-"));
@@ -203,6 +204,15 @@ async fn run(mut request: Request<Body>, set_up: Box<dyn FnOnce(Layer) -> Layer>
 
 async fn step_key(attempt: &Attempt, name: &str) -> String {
     attempt.step(name, async |key| Ok::<_, Infallible>(key)).await.unwrap()
+}
+
+/// Returns the bytes of a step list without the headers that came with 0.1.3 or later.
+fn without_new_headers(steps: &StoredResponse) -> Vec<u8> {
+    let mut steps = steps.to_response().unwrap();
+    for name in ["steps-within", "steps-version", "steps-notes"] {
+        steps.headers_mut().remove(name);
+    }
+    StoredResponse::of(&steps).as_encoded().to_vec()
 }
 
 fn assert_golden(lines: &[String], golden: &str) {

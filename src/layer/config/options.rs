@@ -1,12 +1,12 @@
 //! The options of a layer as its setters have recorded them, before any default applies.
 
-use std::{any::Any, sync::Arc, time::Duration};
+use std::time::Duration;
 
 use crate::{
     key::{KeySyntax, Profile},
     layer::config::{
         preset::{Preset, Replaceable},
-        rules::{Customize, DeprecatedRules, Rules},
+        rules::{Customize, Rules},
     },
     options::RunOptions,
     run::{Function, Recovery},
@@ -35,7 +35,4 @@ pub(crate) struct Options {
     pub(crate) profile: Option<Profile>,
     pub(crate) rejection_response: Option<Function<Customize>>,
     pub(crate) recover: Vec<Function<RecoverBy>>,
-    pub(crate) deprecated: DeprecatedRules,
-    /// The store with its own type, for the deprecated method `transactional`.
-    pub(crate) typed_store: Option<Arc<dyn Any + Send + Sync>>,
 }

@@ -112,7 +112,6 @@ fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
         warns_of_lost_cookies: is_recommended && drops_cookies_by_default,
         never_replay,
         protocol: preset.protocol,
-        deprecated: options.deprecated.clone(),
     }
 }
 

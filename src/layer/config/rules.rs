@@ -24,7 +24,6 @@ use crate::{
 
 pub(crate) type OutcomeOf = dyn Fn(&response::Parts) -> Outcome + Send + Sync;
 pub(crate) type Customize = dyn Fn(&Rejection, &mut Response<Bytes>) + Send + Sync;
-type Commits = dyn Fn(&response::Parts) -> bool + Send + Sync;
 
 /// The setters with the same names explain the fields without a comment.
 #[derive(Debug, Clone)]
@@ -65,7 +64,6 @@ pub(crate) struct Rules {
     pub(crate) warns_of_replaced_scope: bool,
     pub(crate) warns_of_cookies: bool,
     pub(crate) warns_of_lost_cookies: bool,
-    pub(crate) deprecated: DeprecatedRules,
 }
 
 /// The rules of a preset's protocol. No setter changes them, so no setter can disable the signature check.
@@ -117,15 +115,6 @@ pub(crate) enum RejectionFormat {
     FlatJson,
     GrpcStatus,
     Html,
-}
-
-/// What only the deprecated setters change.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct DeprecatedRules {
-    pub(crate) commit_when: Option<Function<Commits>>,
-    pub(crate) retry_after: Option<u64>,
-    /// Applied in this order, before `rejection_response`.
-    pub(crate) rejection_edits: Vec<Function<Customize>>,
 }
 
 /// The key of a request, if its response has to repeat it.

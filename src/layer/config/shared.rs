@@ -1,9 +1,6 @@
 //! The state that the services of one layer share, and the checks when that layer is applied.
 
-use std::{
-    any::Any,
-    sync::{Arc, OnceLock},
-};
+use std::sync::{Arc, OnceLock};
 
 use crate::{
     fingerprint::Fingerprint,
@@ -33,13 +30,8 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// `typed_store` is the same store, for the deprecated method `transactional`.
-    pub(crate) fn new(
-        store: Arc<dyn Store>,
-        transactions: Option<Arc<dyn TransactionalStore>>,
-        typed_store: Option<Arc<dyn Any + Send + Sync>>,
-    ) -> Arc<Self> {
-        let options = Options { typed_store, ..Options::default() };
+    pub(crate) fn new(store: Arc<dyn Store>, transactions: Option<Arc<dyn TransactionalStore>>) -> Arc<Self> {
+        let options = Options::default();
         let (rules, policy, recovery) = resolve(&options);
         Arc::new(Self {
             options,

@@ -90,13 +90,13 @@ pub(super) async fn handle<X: Exchange + ?Sized>(
                 true => rules.unstored_by_trailers(&head, trailers.as_deref(), run).await,
                 false => rules.unstored_by_code(&mut head, &data, progress),
             };
-            let report = unstored.unwrap_or_else(|| rules.report(&shared.engine, &head, trailers.as_deref(), stored));
+            let report = unstored.unwrap_or_else(|| rules.report(&head, trailers.as_deref(), stored));
             (report, HandlerBody::Read(OwnBody::buffered(frame(&mut head, data, is_head), trailers.sent)))
         }
         // The handler's writes are committed first, because the client could not be told later that they were not.
         Captured::Streaming(partial) => {
             let unstored = rules.unstored_by_code(&mut head, &partial.start, progress);
-            let report = rules.report(&shared.engine, &head, None, StoredResponse::not_replayable(head.status));
+            let report = rules.report(&head, None, StoredResponse::not_replayable(head.status));
             original.keep();
             (unstored.unwrap_or(WorkReport { is_partial: true, ..report }), HandlerBody::Streaming(partial))
         }

@@ -188,7 +188,7 @@ impl<S> IdempotencyLayer<S> {
     /// while the store [writes plain](crate::EncryptedStore::write_plain).
     ///
     /// Every layer with an `EncryptedStore` recognizes both kinds of fingerprint, so you can turn this option on and
-    /// off in a running service. **Upgrade all instances first**, because 0.1.7 rejects such a retry as `key-reused`.
+    /// off in a running service.
     ///
     /// The keys that [steps](crate::Attempt::step) send to gateways stay the same for as long as the record exists. If
     /// it has expired, or was lost, released or forgotten, a retry sends new keys if this option or the current

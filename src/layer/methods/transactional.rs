@@ -62,6 +62,6 @@ impl<S: Store> IdempotencyLayer<S> {
         S: TransactionalStore,
     {
         let store = Arc::new(store);
-        Self { shared: Shared::new(Arc::clone(&store) as _, Some(store), None), as_of: None, store: PhantomData }
+        Self { shared: Shared::new(Arc::clone(&store) as _, Some(store)), as_of: None, store: PhantomData }
     }
 }

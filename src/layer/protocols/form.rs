@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 use crate::{fingerprint::Digest, layer::request::fingerprinter::sent_uri, run::clock};
 
 /// The milliseconds since 1970, and then a digest for each line of `Set-Cookie`, with spaces between them. A second
-/// line has the digest of the action. Versions up to 0.1.12 read only the first line, and remove both.
+/// line has the digest of the action. Records of versions up to 0.1.12 lack that line.
 static STAMP: HeaderName = HeaderName::from_static("idempotent-form");
 
 /// How many milliseconds after a response the browser may still show the form and accept a second click. Going back and

@@ -92,5 +92,5 @@ async fn report(
         encoder.push(data);
         encoder.finish(trailers.sent.as_deref(), &keep)
     };
-    rules.report(run.engine(), &head, trailers.as_deref(), stored)
+    rules.report(&head, trailers.as_deref(), stored)
 }

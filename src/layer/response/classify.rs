@@ -11,7 +11,7 @@ use crate::{
         protocols::grpc,
     },
     response::StoredResponse,
-    run::{Engine, FinalWrite, Progress, ResponseKind, Run, WorkReport},
+    run::{FinalWrite, Progress, ResponseKind, Run, WorkReport},
 };
 
 impl Rules {
@@ -142,7 +142,6 @@ impl Rules {
     /// handler itself has added `Outcome::Done`. The outcome function of the layer is not enough.
     pub(crate) fn report(
         &self,
-        engine: &Engine,
         head: &response::Parts,
         trailers: Option<&HeaderMap>,
         stored: StoredResponse,
@@ -150,10 +149,7 @@ impl Rules {
         let response_kind = response_kind(head, trailers);
         let stored =
             if StatusOnly::is_in(&head.extensions) { StoredResponse::not_replayable(head.status) } else { stored };
-        let commits = match &self.deprecated.commit_when {
-            Some(commits) => engine.transactions.is_some() && (commits.0)(head),
-            None => matches!(response_kind, ResponseKind::Success | ResponseKind::StatedError),
-        };
+        let commits = matches!(response_kind, ResponseKind::Success | ResponseKind::StatedError);
         WorkReport { commits, ..WorkReport::new(FinalWrite::Complete(stored), response_kind) }
     }
 }

@@ -35,8 +35,6 @@ pub(crate) struct RequestInfo {
 /// What a rejection has to know about the run that holds or held its key.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct OtherRun<'a> {
-    /// The rest of its lease.
-    pub(crate) lease_secs: Option<u64>,
     /// The time until its next recovery, if nothing else may continue it.
     pub(crate) recovery_secs: Option<u64>,
     /// The headers of its response.
@@ -88,14 +86,8 @@ impl Shared {
             }
             _ => {}
         }
-        if let Some(seconds) = rejection.retry_after().and(rules.deprecated.retry_after) {
-            response.headers_mut().insert(header::RETRY_AFTER, seconds.min(other.lease_secs.unwrap_or(seconds)).into());
-        }
         if let Some(seconds) = other.recovery_secs {
             ask_for_retry(seconds, &mut response);
-        }
-        for edit in &rules.deprecated.rejection_edits {
-            rejection.with_detail(detail.clone(), || (edit.0)(rejection, &mut response));
         }
         match (format, rejection) {
             // The event was processed, and any other status would make its sender deliver it again.

@@ -46,9 +46,8 @@ pub(crate) fn reply_with(
             if is_duplicate && !pending_claim.awaits_recovery {
                 shared.warnings.of_in_flight(&shared.rules, &shared.engine.policy, &pending_claim.id);
             }
-            let lease_secs = is_duplicate.then_some(pending_claim.owner_lease_secs.into());
             let recovery_secs = pending_claim.awaits_recovery.then(|| pending_claim.owner_lease().as_secs());
-            let other = OtherRun { lease_secs, recovery_secs, response: None };
+            let other = OtherRun { recovery_secs, response: None };
             let mut response = reject_for(shared, &rejection, info, other);
             if let Some(cause) = cause {
                 response.extensions_mut().insert(cause);

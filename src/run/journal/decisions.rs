@@ -16,7 +16,7 @@ impl Journal {
     pub(in crate::run) fn finish_decision(&mut self, name: &str, result: String) {
         self.finish(name, Some(result));
         let index = self.steps.add(name);
-        // A later attempt may omit a decision. Storing it as an item tells that to releases that do not know the flag.
+        // A later attempt may omit a decision, as it may omit an item.
         self.steps[index].stored.is_item = true;
         self.steps[index].stored.flags.add(Flag::Decision);
         self.steps[index].saved = Saved::Tentative;

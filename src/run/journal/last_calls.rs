@@ -7,7 +7,7 @@
 //! holder series attempt [hash:attempt]... [=hash:attempt]...
 //! ```
 //!
-//! An entry with `=` names the lookup from which a step's settled result came. Version 0.1.6 ignores such entries.
+//! An entry with `=` names the lookup from which a step's settled result came.
 //!
 //! The header is valid only while the record has the fencing token that `holder` identifies. A crash, or a version of
 //! this crate that does not know the header, therefore makes all earlier lookups outdated.

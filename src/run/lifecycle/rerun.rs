@@ -88,8 +88,7 @@ impl Run {
                 run.note_no_calls().await;
                 Rejection::OutcomeUnknown.into()
             }
-            #[expect(deprecated, reason = "an older name of the same verdict")]
-            Ok(Verdict::Respond(mut response) | Verdict::Answer(mut response)) => {
+            Ok(Verdict::Respond(mut response)) => {
                 let report = WorkReport::new(FinalWrite::Complete(encode(&mut response)), ResponseKind::StatedError);
                 match self.end(report).await {
                     Ok(_) => return Some(Start::Asked(Box::new(response))),

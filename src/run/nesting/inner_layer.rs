@@ -60,8 +60,7 @@ impl OuterRun {
         match verdict {
             Verdict::Rerun => {}
             Verdict::Refuse => run.tighten(|policy| policy.repeats_steps = false),
-            #[expect(deprecated, reason = "an older name of the same verdict")]
-            Verdict::Respond(response) | Verdict::Answer(response) => {
+            Verdict::Respond(response) => {
                 let mut journal = run.journal();
                 let names = Vec::from_iter(journal.stored_steps().map(|step| step.name().to_owned()));
                 names.iter().for_each(|name| journal.skip(name));

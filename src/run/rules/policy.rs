@@ -379,9 +379,6 @@ pub enum Verdict {
     /// Store this response for the key, and send it without running the handler. Choose this if the interrupted run did
     /// its work.
     Respond(Response<Bytes>),
-    #[doc(hidden)]
-    #[deprecated(note = "use `Verdict::Respond`")]
-    Answer(Response<Bytes>),
 }
 
 /// A function set by the user.

@@ -8,6 +8,7 @@ use std::{
 };
 
 use tokio::{
+    runtime::{self, Handle},
     sync::{Mutex as AsyncMutex, MutexGuard as AsyncGuard, Semaphore},
     time::{Instant, timeout},
 };
@@ -24,7 +25,6 @@ use crate::{
         },
     },
     store::{Claim, RecordId, StoreError, Token, TransactionMonitor, monitor::Hold},
-    task::RuntimeId,
 };
 
 /// A run is logged as slow after this many leases, but not before `SHORTEST_SLOW`.
@@ -32,7 +32,7 @@ const SLOW_LEASES: u32 = 4;
 const SHORTEST_SLOW: Duration = Duration::from_secs(60);
 
 /// The leases that one task renews: those of one runtime with one term.
-pub(in crate::run) type Schedule = (RuntimeId, Duration);
+pub(in crate::run) type Schedule = (runtime::Id, Duration);
 
 /// What a run owns, from its claim to its last write.
 pub(crate) struct RunContext {
@@ -170,7 +170,7 @@ impl RunContext {
             engine: Arc::clone(engine),
             id,
             attempt,
-            schedule: (RuntimeId::current(), claim.lease.term),
+            schedule: (Handle::current().id(), claim.lease.term),
             deadline: engine.policy.run_timeout.and_then(|longest| Instant::now().checked_add(longest)),
             monitor: engine.transactions.is_some().then(|| TransactionMonitor::warning_to(&engine.warnings)),
             renewing: AsyncMutex::default(),

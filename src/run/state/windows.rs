@@ -8,13 +8,14 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
+use tokio::runtime::{self, Handle};
+
 use super::window::Window;
-use crate::task::RuntimeId;
 
 #[derive(Debug, Default)]
 pub(in crate::run) struct Windows {
     /// A window ends with the last task that uses it.
-    by_runtime: Mutex<Vec<(RuntimeId, Weak<Window>)>>,
+    by_runtime: Mutex<Vec<(runtime::Id, Weak<Window>)>>,
     /// Saves each claim a lock while there is no window, which is nearly always.
     is_in_use: AtomicBool,
 }
@@ -31,7 +32,7 @@ impl Windows {
     }
 
     fn find_or(&self, open: fn() -> Option<Arc<Window>>) -> Option<Arc<Window>> {
-        let runtime = RuntimeId::current();
+        let runtime = Handle::current().id();
         // A panic cannot leave the list in an inconsistent state.
         let mut windows = self.by_runtime.lock().unwrap_or_else(PoisonError::into_inner);
         windows.retain(|(_, window)| window.strong_count() > 0);

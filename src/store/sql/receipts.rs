@@ -1,9 +1,8 @@
 //! Detects the receipts table of a SQL store, and reads receipts in batches.
 //!
 //! Receipts have their own table, which renewals do not touch. The database deletes them together with their record,
-//! even under a version of this crate that predates receipts. To get rid of old receipts, a claim therefore deletes an
-//! expired record before it inserts the new one. Earlier versions reuse the expired row, so a receipt belongs to a
-//! record only if both have the same `created_at`.
+//! so a claim deletes an expired record before it inserts the new one. Versions up to 0.1.1 reused the expired row, and
+//! may have left its receipts behind, so a receipt belongs to a record only if both have the same `created_at`.
 //!
 //! Completing a record hides its receipts, but does not delete them. A transaction with an old snapshot cannot see the
 //! completion, so only the receipt prevents it from committing under the same name again.

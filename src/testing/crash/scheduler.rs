@@ -15,9 +15,7 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
-use tokio::runtime::{Builder, Handle};
-
-use crate::task::RuntimeId;
+use tokio::runtime::{self, Builder, Handle};
 
 /// How many more times each task is polled after the main future has finished. Some tasks are never idle.
 const LAST_TURNS: usize = 100;
@@ -26,7 +24,7 @@ const LAST_TURNS: usize = 100;
 #[derive(Debug, Default)]
 pub(super) struct Scheduler {
     /// The runtime, and the waker of its `block_on`.
-    running: OnceLock<(RuntimeId, Waker)>,
+    running: OnceLock<(runtime::Id, Waker)>,
 }
 
 /// The waker of a future that the scheduler polls itself: the main future or the `LocalSet`.
@@ -62,7 +60,7 @@ impl Scheduler {
             let block_on = poll_fn(|cx| Poll::Ready(cx.waker().clone())).await;
             let main_signal = Signal::new(&block_on);
             let local_signal = Signal::new(&block_on);
-            self.running.get_or_init(|| (RuntimeId::current(), block_on));
+            self.running.get_or_init(|| (Handle::current().id(), block_on));
             // actix-web calls `spawn_local`, even when a crash drops its request, so these two outlive `main`.
             let mut local_tasks = tokio::task::LocalSet::new();
             let _context = local_tasks.enter();
@@ -106,7 +104,7 @@ impl Scheduler {
 
     /// Returns whether the caller is on this runtime.
     pub(super) fn is_current(&self) -> bool {
-        self.running.get().is_some_and(|(id, _)| Handle::try_current().is_ok() && RuntimeId::current() == *id)
+        self.running.get().is_some_and(|(id, _)| Handle::try_current().is_ok_and(|runtime| runtime.id() == *id))
     }
 
     /// Polls each ready task once, and returns how many there were.

@@ -91,15 +91,3 @@ fn every_link_into_the_guide_names_a_heading_that_exists() {
     }
     assert!(links > 0);
 }
-
-#[test]
-fn every_link_of_the_guide_module_names_a_heading_that_exists() {
-    let guide = read("src/guide.rs");
-    let links = Vec::from_iter(guide.split("](").skip(1).filter_map(|rest| rest.split(')').next()?.split_once('#')));
-    assert!(links.len() > 5, "{links:?}");
-    for (page, heading) in links {
-        let text = read(format!("docs/{page}.md"));
-        let mut headings = text.lines().filter(|line| line.starts_with('#')).map(anchor);
-        assert!(headings.any(|anchor| anchor == heading), "docs/{page}.md has no heading #{heading}");
-    }
-}

@@ -11,10 +11,8 @@ type Change = fn(Layer) -> Layer;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-#[expect(deprecated, reason = "a deprecated option is reported too")]
-const OPTIONS: [(&str, Change); 22] = [
+const OPTIONS: [(&str, Change); 21] = [
     ("recommended", Layer::recommended),
-    ("commit_when", |layer| layer.commit_when(|_| true)),
     ("lease", |layer| layer.lease(MINUTE)),
     ("retention", |layer| layer.retention(MINUTE)),
     ("retention", |layer| layer.retention(MINUTE).grpc()),

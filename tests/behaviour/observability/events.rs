@@ -59,17 +59,6 @@ fn the_monitoring_page_lists_exactly_the_codes_of_the_source() {
     );
 }
 
-#[test]
-fn the_opening_words_that_the_changelog_quotes_begin_a_message() {
-    let (messages, page) = (read("src/observe/messages.rs"), read("CHANGELOG.md"));
-    let (_, section) = page.split_once("### Alerts that match message text").unwrap();
-    let block = section.split("```").find_map(|block| block.strip_prefix("text\n")).unwrap();
-    assert_eq!(block.lines().count(), 12, "alerts written for 0.1.5 may match each of these");
-    for opening in block.lines() {
-        assert!(messages.contains(&format!("\"{opening}")), "{opening}");
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn an_event_names_the_route_the_status_and_the_step_and_a_recovery_logs_its_success() {
     let (log, _guard) = Log::start();

@@ -101,11 +101,10 @@ async fn neither_the_mark_of_a_stuck_key_nor_a_longer_lifetime_changes_its_attem
     .await;
 }
 
-/// Version 0.1.5 writes a century both for ever and until the work is finished. Its scan removes a record without steps
-/// that expires in 50 to 100 years.
+/// Version 0.1.5 wrote a century both for ever and until the work is finished.
 #[cfg(feature = "redis")]
 #[tokio::test]
-async fn on_redis_a_blocked_key_survives_this_scan_and_that_of_0_1_5() {
+async fn on_redis_the_scan_keeps_a_blocked_key_even_if_0_1_5_has_written_it() {
     let server = support::redis_server::Server::start(&[]);
     let store = Arc::new(tower_idempotency::RedisStore::new(server.connect_patiently().await));
     let name = |key: &str| format!("idempotency:shop:{key}");
@@ -119,7 +118,6 @@ async fn on_redis_a_blocked_key_survives_this_scan_and_that_of_0_1_5() {
     let record = format!("{} {century:016}", record.rsplit_once(' ').unwrap().0);
     server.command::<()>(&["SET", &name("old"), &record, "PX", &century.to_string()]);
     ["new", "old"].into_iter().for_each(age);
-    assert!(left("new") > 100 * YEAR);
 
     let rerunning = layer(store.clone()).recommended().recover_after(SOON);
     let _service = rerunning.layer(());
@@ -127,7 +125,7 @@ async fn on_redis_a_blocked_key_survives_this_scan_and_that_of_0_1_5() {
     assert!(listed(&store, "old").await.is_some() && listed(&store, "new").await.is_some());
 
     let _refusing = rerunning.on_abandoned(OnAbandoned::Refuse).layer(());
-    until("it is out of the reach of 0.1.5", || async { (left("old") > 100 * YEAR).then_some(()) }).await;
+    until("it is marked as blocked", || async { (left("old") > 100 * YEAR).then_some(()) }).await;
     assert!(listed(&store, "old").await.unwrap().known_age().unwrap() >= 8 * DAY);
     await_scan(&store, age).await;
 }

@@ -236,8 +236,6 @@ async fn a_user_who_may_access_only_records_reaches_a_new_shard_without_a_denied
     }
     assert_eq!(count(&store, None).await.unwrap(), RESPONSES + PAYMENTS);
     assert!(cluster.primaries.iter().all(|node| node.command::<Vec<Value>>(&["ACL", "LOG"]).is_empty()));
-    // Version 0.1.7 would take the text before a space for the name of a node, instead of rejecting the cursor.
-    assert!(!store.list(&Filter::new(), None, PAGE).await.unwrap().next.unwrap().as_str().contains(' '));
 }
 
 /// A connection to a server that accepts only the cursor 0 and the cursors that it has returned.

@@ -1,18 +1,10 @@
-//! What operators and other releases do with receipts.
+//! What operators do with receipts, and how stored ones are read.
 
-use std::{env, process::Command};
-
-use http::Request;
 use support::{
     calls::{answer, id},
-    example::Running,
-    sockets::{Http, Version},
     sql::Kind,
 };
-use tower_idempotency::{
-    EncryptedStore, EncryptionKeys, IdempotencyKey, Scope, Settled, Store,
-    store::{Fenced, RecordId},
-};
+use tower_idempotency::{EncryptedStore, EncryptionKeys, Settled, Store, store::Fenced};
 
 use super::app::{Shop, charge, charge_and_fail, layer, send};
 
@@ -53,29 +45,4 @@ async fn stored_receipts_keep_their_names_and_can_be_read() {
     shop.pool.run("update idempotency_keys set response_body = null").await;
     assert_eq!(send(layer(store), "k", move |attempt| charge(retry.clone(), attempt)).await, 200);
     assert_eq!(shop.charges().await, ["k"]);
-}
-
-#[ignore = "scripts/check-releases builds the release"]
-#[tokio::test(flavor = "multi_thread")]
-async fn a_build_of_0_1_1_keeps_receipts_in_a_takeover_and_starts_an_expired_key_without_them() {
-    for shop in Shop::each().await {
-        let program = env::var("TOWER_IDEMPOTENCY_RELEASES").unwrap() + "/shop-0_1_1";
-        let old = Running::start(Command::new(program).args([shop.url.as_str(), "--migrate"]));
-        let url = old.next_line().unwrap().replace("listening on ", "");
-        let id = RecordId::new(Scope::new(""), IdempotencyKey::new("k").unwrap());
-        let order = async |ending| {
-            let request = Request::post(&url).header("idempotency-key", "k").header("x-ending", ending);
-            Http::new(Version::Http2).send(request.body(String::new().into()).unwrap()).await.unwrap();
-            let record = shop.store.lookup(&id).await.unwrap().unwrap();
-            (record.attempt, shop.store.receipts(&id, record.token).await.unwrap())
-        };
-        assert_eq!(order("interrupted").await, (1, Some(Vec::new())));
-        let (token, mut tx) = (shop.store.lookup(&id).await.unwrap().unwrap().token, shop.begin("k").await.unwrap());
-        tx.execute(shop.store.receipt_statement(&id, token, &"ab".repeat(16), &answer("7")).unwrap()).await.unwrap();
-        tx.commit().await.unwrap();
-        assert_eq!(order("interrupted").await, (2, Some(vec![answer("7")])));
-        shop.pool.run("update idempotency_keys set expires_at = created_at").await;
-        assert_eq!(order("interrupted").await, (1, Some(Vec::new())));
-        assert_eq!(order("paid").await, (2, None));
-    }
 }

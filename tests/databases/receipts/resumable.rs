@@ -43,7 +43,7 @@ async fn the_receipt_of_a_refusal_lets_no_write_commit() {
     }
 }
 
-/// Programs for 0.1.2 and 0.1.3 may record a declined payment in this way.
+/// A plain handler may record a declined payment in this way.
 #[tokio::test]
 async fn outside_of_resumable_work_the_writes_of_a_refusal_commit_with_a_warning() {
     for shop in Shop::each().await {

@@ -4,8 +4,6 @@
 //! `differential [--without FEATURE] SEEDS...` takes seeds such as `7` or `0..1000`, and prints one line of JSON for each.
 //! `../differences.rs` compares the output of two builds, so this program has to compile against the previous release too.
 
-#![allow(unexpected_cfgs, reason = "scripts/check-releases sets a feature for each later version")]
-
 mod client;
 mod costs;
 mod dice;

@@ -286,7 +286,6 @@ impl Inspect for Connection {
         Ok(self.world.database.list(filter, after, limit))
     }
 
-    #[cfg(not(feature = "before-0.1.6"))]
     fn keep_abandoned<'a>(
         &'a self,
         id: &'a RecordId,

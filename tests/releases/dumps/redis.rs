@@ -10,7 +10,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use redis::{Client, Commands, Connection};
 use support::{redis_server::Server, sql::SqlPool};
 
-use super::{Adjust, Backend};
+use super::{Backend, without_times};
 
 /// A numbered database on a server that all tests share. The keys in a dump are fixed, so a prefix would not do.
 pub(super) struct Database {
@@ -55,9 +55,9 @@ impl Backend for Database {
         }
     }
 
-    async fn records(&self, adjust: Adjust) -> Vec<String> {
+    async fn records(&self) -> Vec<String> {
         let line = |(key, _, value): (String, u64, Vec<u8>)| {
-            let value = adjust(&with_century(value)).escape_ascii().to_string();
+            let value = without_times(&with_century(value)).escape_ascii().to_string();
             format!("{key} {}", value.replace(value.split(' ').nth(2).unwrap(), "token"))
         };
         self.entries().map(line).collect()

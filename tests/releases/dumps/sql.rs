@@ -5,7 +5,7 @@ use std::process::Command;
 use async_trait::async_trait;
 use support::sql::SqlPool;
 
-use super::{Adjust, Backend};
+use super::{Backend, without_times};
 
 #[cfg(feature = "mysql")]
 #[async_trait]
@@ -24,8 +24,8 @@ impl Backend for support::mysql::Database {
         load(self, dump, "utc_timestamp() + interval timestampdiff(second, updated_at, {}) second").await;
     }
 
-    async fn records(&self, adjust: Adjust) -> Vec<String> {
-        records(&self.pool(1).await, "hex", adjust).await
+    async fn records(&self) -> Vec<String> {
+        records(&self.pool(1).await, "hex").await
     }
 
     async fn sql(&self) -> Option<Box<dyn SqlPool>> {
@@ -48,8 +48,8 @@ impl Backend for support::postgres::Database {
         load(self, dump, "now() + ({} - updated_at)").await;
     }
 
-    async fn records(&self, adjust: Adjust) -> Vec<String> {
-        records(&self.pool(1).await, "", adjust).await
+    async fn records(&self) -> Vec<String> {
+        records(&self.pool(1).await, "").await
     }
 
     async fn sql(&self) -> Option<Box<dyn SqlPool>> {
@@ -73,8 +73,8 @@ impl Backend for support::sqlite::Folder {
         load(self, &dump, "unixepoch() * 1000 + {} - updated_at").await;
     }
 
-    async fn records(&self, adjust: Adjust) -> Vec<String> {
-        records(&self.pool().await, "hex", adjust).await
+    async fn records(&self) -> Vec<String> {
+        records(&self.pool().await, "hex").await
     }
 
     async fn sql(&self) -> Option<Box<dyn SqlPool>> {
@@ -101,13 +101,13 @@ async fn load(database: &dyn Backend, dump: &str, moved: &str) {
 }
 
 /// `hex` names the function that prints bytes. PostgreSQL needs none.
-async fn records(pool: &dyn SqlPool, hex: &str, adjust: Adjust) -> Vec<String> {
+async fn records(pool: &dyn SqlPool, hex: &str) -> Vec<String> {
     let columns =
         format!("scope, idempotency_key, status, attempt, response_status, {hex}(request_hash), {hex}(response_body)");
     let query = format!("select concat_ws(' ', {columns}) from idempotency_keys");
     let line = |line: String| {
         let (start, body) = line.split_at(line.rfind([' ', 'x']).unwrap() + 1);
-        let body = hex::encode(adjust(&hex::decode(body).unwrap()));
+        let body = hex::encode(without_times(&hex::decode(body).unwrap()));
         format!("{start}{body}")
     };
     pool.column(&query, 0).await.into_iter().map(line).collect()

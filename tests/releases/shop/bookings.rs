@@ -24,7 +24,6 @@ pub(super) struct Order<'a> {
     note: &'a str,
     /// Redis has no receipts, so steps take their place.
     pool: Option<&'static Pool>,
-    #[cfg_attr(feature = "before-0.1.3", allow(dead_code, reason = "it has no `commit_item`"))]
     options: &'a str,
     results: String,
     /// The names of the work that ran in this attempt.
@@ -93,13 +92,8 @@ impl<'a> Order<'a> {
         format!("{}; ran {}", self.results, self.ran.into_inner().unwrap().join(", "))
     }
 
-    /// An earlier release has a step in place of a decision.
     async fn decide(&self, name: &'static str) -> String {
-        #[cfg(feature = "before-0.1.4")]
-        let decided = self.attempt.step(name, async |_| Ok::<_, ()>(self.run(name)));
-        #[cfg(not(feature = "before-0.1.4"))]
-        let decided = self.attempt.decide(name, async || Ok::<_, ()>(self.run(name)));
-        decided.await.unwrap()
+        self.attempt.decide(name, async || Ok::<_, ()>(self.run(name))).await.unwrap()
     }
 
     /// With the option `refusing`, this is a transaction that refuses, and otherwise a decision.
@@ -120,7 +114,6 @@ impl<'a> Order<'a> {
             return self.attempt.step(name, async |_| Ok::<_, ()>(self.run(name))).await.unwrap();
         };
         let entry = format!("{} {name}", self.attempt.key().as_str());
-        #[cfg(not(feature = "before-0.1.3"))]
         if self.options.contains("commit-item") {
             return self
                 .attempt

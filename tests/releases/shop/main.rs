@@ -1,17 +1,12 @@
-//! A service that compiles against each release and against today's source: `shop URL [--migrate] [--receipts] [--check]`.
+//! A service that compiles against the previous release and against today's source:
+//! `shop URL [--migrate] [--receipts] [--check]`.
 //!
 //! Each request chooses the options of its layer in `x-options`, and how its handler ends in `x-ending`. Whatever a run
 //! produces contains its `x-note`. None of these headers is part of a fingerprint.
 
-#![allow(unexpected_cfgs, reason = "scripts/check-releases sets a feature for each later version")]
-
-#[cfg(not(feature = "before-0.1.2"))]
 mod bookings;
-#[cfg(not(feature = "before-0.1.3"))]
 mod new_options;
-#[cfg(not(feature = "before-0.1.6"))]
 mod payouts;
-#[cfg(not(feature = "before-0.1.4"))]
 mod tickets;
 
 use std::{
@@ -45,7 +40,6 @@ const HOUR: Duration = Duration::from_secs(3600);
 #[tokio::main]
 async fn main() -> Result<(), BoxError> {
     let store = open(&env::args().nth(1).ok_or("no URL")?, env::args().any(|word| word == "--migrate")).await?;
-    #[cfg(not(feature = "before-0.1.2"))]
     bookings::open(&env::args().nth(1).ok_or("no URL")?).await?;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     println!("listening on http://{}", listener.local_addr()?);
@@ -60,11 +54,9 @@ async fn open(url: &str, migrates: bool) -> Result<Arc<dyn Store>, BoxError> {
             if migrates {
                 store.migrate().await?;
             }
-            #[cfg(not(feature = "before-0.1.2"))]
             if env::args().any(|word| word == "--receipts") {
                 store.migrate_receipts().await?;
             }
-            #[cfg(not(feature = "before-0.1.2"))]
             if env::args().any(|word| word == "--check") {
                 store.check().await?;
             }
@@ -90,16 +82,13 @@ async fn open(url: &str, migrates: bool) -> Result<Arc<dyn Store>, BoxError> {
 
 async fn serve(State(store): State<Arc<dyn Store>>, request: Request) -> Response {
     let layer = layer(store.clone(), text(request.headers(), "x-options"));
-    #[cfg(not(feature = "before-0.1.3"))]
     if let Some(response) = new_options::operate(&layer, request.headers()).await {
         return response;
     }
-    #[cfg(not(feature = "before-0.1.6"))]
     if text(request.headers(), "x-options").contains("payout") {
         return payouts::serve(store, layer, request).await;
     }
     let routes = Router::new().fallback(charge).layer(layer.clone());
-    #[cfg(not(feature = "before-0.1.1"))]
     let routes = routes.route("/once", axum::routing::post(|headers, body| consume(layer.into(), headers, body)));
     match tokio::spawn(routes.oneshot(request)).await {
         Ok(response) => response.into_response(),
@@ -111,12 +100,7 @@ async fn serve(State(store): State<Arc<dyn Store>>, request: Request) -> Respons
 /// cancelled costs the store its connection.
 fn layer(store: Arc<dyn Store>, options: &str) -> Layer {
     static LAYERS: Mutex<BTreeMap<String, Layer>> = Mutex::new(BTreeMap::new());
-    let new = || {
-        let layer = configure(store, options);
-        #[cfg(not(feature = "before-0.1.3"))]
-        let layer = new_options::configure(layer, options);
-        layer
-    };
+    let new = || new_options::configure(configure(store, options), options);
     LAYERS.lock().unwrap().entry(options.to_owned()).or_insert_with(new).clone()
 }
 
@@ -140,16 +124,11 @@ fn configure(mut store: Arc<dyn Store>, options: &str) -> Layer {
         "refuse" => layer.on_abandoned(OnAbandoned::Refuse),
         "wait" => layer.wait(HOUR),
         "short-lease" => layer.lease(Duration::from_millis(500)),
-        #[cfg(any(feature = "before-0.1.1", not(feature = "before-0.1.2")))]
         "long-key" => layer.key_syntax(tower_idempotency::KeySyntax::new().max_length(1024)),
-        #[cfg(not(feature = "before-0.1.2"))]
         option => with_sender(layer, option),
-        #[cfg(feature = "before-0.1.2")]
-        _ => layer,
     })
 }
 
-#[cfg(not(feature = "before-0.1.2"))]
 fn with_sender<S>(layer: IdempotencyLayer<S>, option: &str) -> IdempotencyLayer<S> {
     use tower_idempotency::KeySource;
 
@@ -169,10 +148,7 @@ async fn charge(attempt: Attempt, headers: HeaderMap) -> Response {
     let ending = text(&headers, "x-ending");
     body.extend(b"\0\xff\r\n".repeat(if ending == "too-large" { 1024 } else { 1 }));
     let trailers = HeaderMap::from_iter([(header::ETAG, HeaderValue::from_static("7"))]);
-    let response = Response::builder();
-    #[cfg(not(feature = "before-0.1.3"))]
-    let response = new_options::mark(response, &headers);
-    response
+    new_options::mark(Response::builder(), &headers)
         .status(if ending == "declined" { 402 } else { 201 })
         .header("x-line", "one")
         .header("x-line", &b"tw\xf6"[..])
@@ -181,7 +157,6 @@ async fn charge(attempt: Attempt, headers: HeaderMap) -> Response {
 }
 
 /// Reports what `Once` returns as the layer would.
-#[cfg(not(feature = "before-0.1.1"))]
 async fn consume(once: tower_idempotency::Once, headers: HeaderMap, body: String) -> Response {
     use tower_idempotency::{OnceError, Ran, Rejection};
 
@@ -196,17 +171,13 @@ async fn consume(once: tower_idempotency::Once, headers: HeaderMap, body: String
 
 /// Returns a report of the run. An interrupted run panics with it.
 async fn work(attempt: Attempt, headers: &HeaderMap) -> String {
-    #[cfg(not(feature = "before-0.1.4"))]
     if text(headers, "x-options").contains("tickets") {
         return tickets::buy(attempt, headers).await;
     }
     let note = text(headers, "x-note");
     let report = format!("{note} run {}", attempt.number());
-    #[cfg(not(feature = "before-0.1.3"))]
     new_options::stumble(&attempt, headers).await;
-    #[cfg(not(feature = "before-0.1.2"))]
     let order = bookings::Order::begin(&attempt, headers).await;
-    #[cfg(not(feature = "before-0.1.1"))]
     let report = if text(headers, "x-options").contains("steps") {
         let finished = attempt.step("charge", async |key| Ok::<_, ()>(format!("{note} {key}"))).await.unwrap();
         // This step never finishes, so each attempt computes its key again.
@@ -215,7 +186,6 @@ async fn work(attempt: Attempt, headers: &HeaderMap) -> String {
     } else {
         report
     };
-    #[cfg(not(feature = "before-0.1.2"))]
     let report = match order {
         Some(order) => report + &order.end(!matches!(text(headers, "x-ending"), "interrupted" | "stuck")).await,
         None => report,

@@ -13,13 +13,9 @@ use super::{tenant, text};
 
 pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &str) -> IdempotencyLayer<S> {
     // Golden files keep the time at which a step began, also within encrypted records, and must work in any year.
-    #[cfg(not(feature = "before-0.1.4"))]
     let layer = layer.repeat_steps_for(Duration::from_secs(100 * 365 * 24 * 3600));
     options.split(' ').fold(layer, |layer, option| match option {
         "recommended" => layer.recommended(),
-        #[cfg(feature = "before-0.1.4")]
-        "resumable" => layer.recommended(),
-        #[cfg(not(feature = "before-0.1.4"))]
         "resumable" => layer.resumable(),
         "extracted-scope" => layer.scope_from((), |headers: HeaderMap| tenant(&headers)),
         "cookie-scope" => layer.scope_cookie("session"),
@@ -29,19 +25,12 @@ pub(super) fn configure<S: Store + Clone>(layer: IdempotencyLayer<S>, options: &
         "recoverable" => layer.recover("orders", refund),
         "recovering" => layer.recover("refunds", refund).recover_after(Duration::from_millis(100)),
         "recharging" => layer.recover("charges", charge_again).recover_after(Duration::from_millis(100)),
-        #[cfg(not(feature = "before-0.1.4"))]
         "tickets" => super::tickets::configure(layer),
-        #[cfg(not(feature = "before-0.1.4"))]
         "unsearched" => layer.without_search(),
-        #[cfg(not(feature = "before-0.1.4"))]
         "finishing" => layer.recover_from("order", finish).recover_after(Duration::from_millis(100)),
-        #[cfg(not(feature = "before-0.1.6"))]
         "impatient" => layer.repeat_steps_for(Duration::from_millis(1)),
-        #[cfg(not(feature = "before-0.1.6"))]
         kind if kind.starts_with("payout-") => super::payouts::configure(layer, kind),
-        #[cfg(not(feature = "before-0.1.8"))]
         "keyed" => layer.keyed_fingerprint(),
-        #[cfg(not(feature = "before-0.1.13"))]
         "strict-form" => layer.strict_form("id"),
         _ => layer,
     })
@@ -53,11 +42,8 @@ pub(super) async fn operate(layer: &IdempotencyLayer<impl Store>, headers: &Head
     let settled = match text(headers, "x-operation") {
         "erase" => layer.erase(&id()).await,
         "forget" => layer.forget(&id()).await,
-        #[cfg(not(feature = "before-0.1.5"))]
         "settle-step" => layer.settle_step(&id(), "charge", &("operator", text(headers, "x-gateway-key"))).await,
-        #[cfg(not(feature = "before-0.1.5"))]
         "retract-step" => layer.retract_step(&id(), "charge").await,
-        #[cfg(not(feature = "before-0.1.5"))]
         "resume" => layer.resume(&id()).await,
         "status" => return Some(format!("{:?}", layer.status(&id()).await.unwrap()).into_response()),
         "search" => {
@@ -99,7 +85,6 @@ pub(super) async fn stumble(attempt: &Attempt, headers: &HeaderMap) {
         "before-any-step" => drop(charge("").await.unwrap_err()),
         // The result of the first call is marked as void.
         "name-twice" => drop((charge("charge").await.unwrap(), charge("charge").await.unwrap_err())),
-        #[cfg(not(feature = "before-0.1.4"))]
         "after-decision" => {
             attempt.decide("order", async || Ok::<_, ()>(1999)).await.unwrap();
             charge("charge").await.unwrap();
@@ -127,7 +112,6 @@ async fn charge_again(attempt: Attempt) -> Result<http::Response<bytes::Bytes>, 
 }
 
 /// Goes on from the charge to a new step, and hangs in it.
-#[cfg(not(feature = "before-0.1.4"))]
 async fn finish(attempt: Attempt, _cents: u32) {
     attempt.step_result::<String>("charge").await.unwrap();
     let hang = async |_| {

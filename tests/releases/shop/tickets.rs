@@ -80,7 +80,6 @@ impl Sale<'_> {
 
     async fn notify(&self, name: &str) -> String {
         let send = async |_| {
-            #[cfg(not(feature = "before-0.1.5"))]
             if self.ending.starts_with(&format!("{name}-unsent")) {
                 self.attempt.retract_step(name);
             }

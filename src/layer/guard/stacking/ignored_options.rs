@@ -4,7 +4,7 @@ use std::{mem::discriminant, sync::Arc};
 
 use super::OuterClaim;
 use crate::{
-    layer::config::{options::Options, preset::Replaceable, rules::DeprecatedRules, shared::Shared},
+    layer::config::{options::Options, preset::Replaceable, shared::Shared},
     observe::{self, Event},
     options::{RunOptions, SetUp},
     run::Attempt,
@@ -35,7 +35,6 @@ impl Shared {
             response_time,
             stream_grace_period,
             keyed_fingerprint,
-            deprecated: DeprecatedRules { commit_when, retry_after: _, rejection_edits: _ },
             preset: _,
             key_syntax: _,
             require_key: _,
@@ -44,7 +43,6 @@ impl Shared {
             profile: _,
             rejection_response: _,
             recover: _,
-            typed_store: _,
         } = &self.options;
         let RunOptions {
             set_up,
@@ -90,7 +88,6 @@ impl Shared {
             ("strict_form", is_strict_form && outer.rules.protocol.replays_changed_forms),
             ("recommended", *set_up == SetUp::Recommended && !outer.rules.resumes_after_failure),
             ("transactional", self.engine.transactions.is_some() && outer.engine.transactions.is_none()),
-            ("commit_when", commit_when.is_some() && outer.rules.deprecated.commit_when.is_none()),
             ("lease", lease.is_some() && own.lease != other.lease),
             ("retention", retention.or(before_preset.retention).is_some() && own.retention != other.retention),
             ("on_abandoned", on_abandoned.is_some() && discriminant(&own.abandoned) != discriminant(&other.abandoned)),

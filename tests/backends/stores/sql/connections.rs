@@ -53,14 +53,12 @@ on_each_server! {
     one_connection_is_kept_for_renewals,
     a_long_queue_of_writes_shares_its_connection_with_other_calls,
     without_connections_of_its_own_a_store_uses_the_pool_and_gets_past_silence,
-    handlers_take_their_connections_from_the_transaction_pool,
 }
 
 /// The settings that both stores have.
 pub(super) trait Configured: Hosted + Stored {
     fn store_with_statement_time(pool: Pool<Self>, time: Duration) -> Arc<dyn SqlStore>;
     fn store_with_own_connections(pool: Pool<Self>, limit: u32) -> Arc<dyn SqlStore>;
-    fn store_with_transaction_pool(pool: Pool<Self>, handlers: Pool<Self>) -> Arc<dyn SqlStore>;
 }
 
 macro_rules! configured {
@@ -72,11 +70,6 @@ macro_rules! configured {
 
             fn store_with_own_connections(pool: Pool<Self>, limit: u32) -> Arc<dyn SqlStore> {
                 Arc::new(tower_idempotency::$store::new(pool).own_connections(limit).statement_time(PATIENCE))
-            }
-
-            #[expect(deprecated)]
-            fn store_with_transaction_pool(pool: Pool<Self>, handlers: Pool<Self>) -> Arc<dyn SqlStore> {
-                Arc::new(tower_idempotency::$store::new(pool).transaction_pool(handlers))
             }
         }
     };
@@ -340,18 +333,6 @@ where
         assert_eq!(self.proxy.opened(), 3);
         self.proxy.silence_open();
         claimed(&store, "k").await;
-    }
-
-    async fn handlers_take_their_connections_from_the_transaction_pool(self) {
-        // Only the user of the handlers may write to this table.
-        self.admin.run("create table charges (n int)").await;
-        let store = DB::store_with_transaction_pool(self.pool(&self.user().await, 1), self.admin.clone());
-        let (token, mut prepared) = (claimed(&store, "k").await, Extensions::new());
-        let mut transaction = store.prepare(&id("k"), token, &mut prepared);
-        self.admin.write(&prepared, "insert into charges values (1)").await.unwrap();
-        assert_eq!(transaction.commit(&answer("x"), DAY).await.unwrap(), Committed::Applied);
-        assert_eq!(self.admin.number("select count(*) from charges").await, 1);
-        assert_eq!(kept(&store, "k").await, Some(answer("x")));
     }
 
     async fn open() -> Self {
