@@ -4,11 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::sync::Semaphore;
 
-use crate::run::{Mode, OnAbandoned, OnOutage, Policy, Recovery};
+use crate::run::{Engine, Mode, ONCE_RETENTION, OnAbandoned, OnOutage, Policy, REPEATING_LEASE, Recovery};
 
-/// With `recommended`: how much longer than the lease a retry waits, and how many retries may wait at once.
-const RECOMMENDED_MARGIN: Duration = Duration::from_secs(5);
-const RECOMMENDED_WAITERS: usize = 1000;
+/// How long a duplicate waits in a plain `recommended` layer. Most clients and proxies wait for at least 30 s.
+const PLAIN_WAIT: Duration = Duration::from_secs(25);
+
+/// How much longer than the lease a duplicate waits if it can resume or repeat a crashed run safely.
+const WAIT_MARGIN: Duration = Duration::from_secs(5);
 
 /// The default timeout of a resumable run. A retry resumes the work, so the timeout only has to stop a run that hangs.
 const RESUMABLE_TIME: Duration = Duration::from_secs(30 * 60);
@@ -20,6 +22,17 @@ pub(crate) enum SetUp {
     Plain,
     Recommended,
     Resumable,
+}
+
+/// Who sends the work, which decides what the sender expects after an interrupted run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// A client of an API, which can be told that the outcome is unknown.
+    Client,
+    /// A sender whose protocol repeats a request until it has succeeded.
+    AtLeastOnce,
+    /// The caller of a `Once`, which also repeats its work until it has succeeded, and may do so much later.
+    Queue,
 }
 
 /// The run options that the user has set. Each field has the name of its setter.
@@ -54,39 +67,44 @@ impl RunOptions {
 }
 
 /// Resolves each rule of the engine. The user's option takes precedence, then the mode's default, then the general one.
-pub(crate) fn resolve(options: &RunOptions) -> Policy {
+pub(crate) fn resolve(options: &RunOptions, sender: Sender, engine: &Engine) -> Policy {
     let default = Policy::default();
     let is_recommended = options.set_up >= SetUp::Recommended;
     let is_resumable = options.set_up >= SetUp::Resumable;
-    let lease = options.lease.unwrap_or(default.lease);
-    let mode = match options.set_up {
-        SetUp::Plain if options.recover.is_none() => Mode::Plain,
-        SetUp::Plain | SetUp::Recommended => Mode::Tracked,
-        SetUp::Resumable => Mode::Resumable,
-    };
-    let searches = mode.tracks_half_done() && !options.without_search;
+    // Any code of plain work may have had a side effect, which a rerun would repeat.
+    let is_plain = !is_resumable && engine.transactions.is_none();
+    let at_most_once = is_plain && options.on_abandoned.is_none() && sender == Sender::Client;
+    let abandoned = options.on_abandoned.clone().unwrap_or(default.abandoned);
+    let repeats_plain_work = is_plain && !at_most_once && matches!(abandoned, OnAbandoned::Rerun);
+    let lease = options.lease.unwrap_or(if repeats_plain_work { REPEATING_LEASE } else { default.lease });
+    // A store in memory is bounded, and loses its records in the crash that causes a late redelivery.
+    let is_redelivered_late = sender == Sender::Queue && !engine.store.is_in_memory();
+    let keeps_half_done = is_recommended || options.recover.is_some();
+    let searches = keeps_half_done && !options.without_search;
     Policy {
         lease,
-        retention: options.retention.unwrap_or(default.retention),
-        abandoned: options.on_abandoned.clone().unwrap_or(default.abandoned),
-        wait: options.wait.or(is_recommended.then_some(lease + RECOMMENDED_MARGIN)),
-        max_waiters: options.max_waiters.or(is_recommended.then_some(RECOMMENDED_WAITERS)),
+        retention: options.retention.unwrap_or(if is_redelivered_late { ONCE_RETENTION } else { default.retention }),
+        abandoned,
+        at_most_once,
+        wait: options.wait.or(is_recommended.then_some(if is_plain { PLAIN_WAIT } else { lease + WAIT_MARGIN })),
+        waits_for_lease: sender == Sender::Queue && options.wait.is_none(),
+        max_waiters: options.max_waiters.unwrap_or(default.max_waiters),
         outage: options.on_outage.unwrap_or(default.outage),
         store_timeout: options.store_timeout.unwrap_or(default.store_timeout),
         max_runs: options.max_runs.clone(),
         response_limit: options.response_limit.unwrap_or(default.response_limit),
         max_steps: options.max_steps.unwrap_or(default.max_steps),
         run_timeout: options.run_timeout.or(is_resumable.then_some(RESUMABLE_TIME)),
-        mode,
+        mode: if is_resumable { Mode::Resumable } else { Mode::Lenient },
         enforces_shape: is_resumable,
         expects_durable_store: is_recommended,
-        purges: is_recommended && !options.without_purge,
+        purges: !options.without_purge,
+        keeps_half_done,
         searches,
         searches_unused: searches,
         recovered: options.recover.iter().flat_map(Recovery::kinds).cloned().collect(),
         recover_after: options.recover_after.unwrap_or(default.recover_after),
         repeat_steps_for: options.repeat_steps_for.unwrap_or(default.repeat_steps_for),
-        refuses_old_steps: is_resumable || options.recover.is_some(),
         ..default
     }
 }

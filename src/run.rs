@@ -52,7 +52,7 @@ pub(crate) use self::{
         clock,
         final_write::{FinalWrite, ResponseKind, WorkReport},
         mode::Mode,
-        policy::{Function, Policy},
+        policy::{Function, ONCE_RETENTION, Policy, REPEATING_LEASE},
         result::Encoded,
     },
     state::{context::Progress, coordinator::Coordinator, engine::Engine},

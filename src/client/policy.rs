@@ -12,8 +12,8 @@ use tower::retry::{
 use super::{BufferError, find_key, is_safe, reason::Reason};
 use crate::key::HEADERS;
 
-/// Four times the server's default lease, which leaves time for a restart and a slow handler.
-const DEADLINE: Duration = Duration::from_secs(120);
+/// Outlasts the server's longest default lease, and the time for which it waits for a run that may be alive.
+const DEADLINE: Duration = Duration::from_secs(300);
 
 /// A request without a key never has to wait for a lease to end, so it can fail fast.
 const ATTEMPTS_WITHOUT_KEY: u32 = 5;
@@ -25,7 +25,7 @@ const ATTEMPTS_WITHOUT_KEY: u32 = 5;
 ///
 /// * An error from the service, such as a failed or broken connection or a timeout.
 /// * 408, 425, 429, and any 5xx except 501 and 505.
-/// * A 409 with `Retry-After`, which means that the first request is still in flight.
+/// * A 409 with `Retry-After`, which means that the first request is still in flight, or may be.
 ///
 /// Any other status is non-retryable, including the 400 or 422 for a key that was used for a different request. A
 /// `Stripe-Should-Retry` or `X-Should-Retry` header of `true` or `false` overrides the status.
@@ -39,7 +39,7 @@ const ATTEMPTS_WITHOUT_KEY: u32 = 5;
 /// randomly reduced by up to half. If `Retry-After` asks for a longer delay, in seconds or as a date, the policy waits
 /// that long instead.
 ///
-/// A request with a key is retried for 2 minutes, which is long enough for a server crash and a slow handler. A request
+/// A request with a key is retried for 5 minutes, which is long enough for a server crash or a failover. A request
 /// without a key gets 5 attempts. Change these limits with [`deadline`](Self::deadline),
 /// [`max_attempts`](Self::max_attempts) and [`budget`](Self::budget). When retries are exhausted, the caller gets the
 /// last response or error unchanged.
@@ -109,12 +109,11 @@ impl RetryPolicy {
         self
     }
 
-    /// Sets the total time for retries, from the start of the first attempt to the start of the last. Default: 2
+    /// Sets the total time for retries, from the start of the first attempt to the start of the last. Default: 5
     /// minutes, or no limit if you set [`max_attempts`](Self::max_attempts).
     ///
     /// The policy does not interrupt an attempt, so a call takes at most this time plus your timeout for one attempt.
     /// To survive a server crash, choose a deadline longer than the server's [lease](crate::IdempotencyLayer::lease).
-    /// The [production setup](crate::guide::production#survive-a-database-failover) needs five minutes.
     ///
     /// ```
     /// use std::time::Duration;

@@ -2,6 +2,7 @@
 
 pub(crate) mod options;
 pub(crate) mod preset;
+mod recent;
 pub(crate) mod resolve;
 pub(crate) mod rules;
 mod sampling;

@@ -96,6 +96,8 @@ pub(super) async fn guard<X: Exchange + ?Sized>(
         Err(rejection) => return Ok(rejection.map(Content::Own)),
     };
 
+    shared.check_outer_layer(&request.head);
+
     // Run the handler, and read its response.
     let worked = run.work(handle(&shared, exchange.as_mut(), request, info.is_head, &run)).await;
     let (report, mut handled) = match worked {

@@ -69,8 +69,6 @@ pub(crate) enum Event<'a> {
     InnerOptionsIgnored(&'a str),
     /// The unresolved step with this name is not repeated, because the gateway may have forgotten its key.
     StepTooOld(&'a RecordId, &'a str),
-    /// The unresolved step with this name is repeated, although the gateway may have forgotten its key.
-    OldStepRepeated(&'a RecordId, &'a str),
     /// A step, or a nested run if there is no name, is saved inside an open transaction, in which it may have written.
     StepInTransaction(&'a RecordId, Option<&'a str>),
     /// A later attempt skips a step that was saved inside a transaction that then rolled back.

@@ -60,7 +60,6 @@ fn needs_check(event: &Event<'_>) -> bool {
             | Event::StepLeftOut(..)
             | Event::StoredOverUnresolvedStep(..)
             | Event::StepOvertaken(..)
-            | Event::OldStepRepeated(..)
             | Event::StepRolledBack(..)
             | Event::SettledWithWrongType(..)
             | Event::FindingReplaced(..)
@@ -160,7 +159,6 @@ pub(super) fn emit(throttle: Option<&Throttle>, event: &Event<'_>) {
         | Event::StepNotReplayed(id, name)
         | Event::StepFailed(id, name)
         | Event::DecisionMissing(id, name)
-        | Event::OldStepRepeated(id, name)
         | Event::StepRolledBack(id, name) => warn!(idempotency.key_hash = id.key_hash(), step = name),
         Event::StepInTransaction(id, name) => warn!(idempotency.key_hash = id.key_hash(), step = name),
         Event::StepRejected(id, name, why) => warn!(idempotency.key_hash = id.key_hash(), step = name, reason = why),

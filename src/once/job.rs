@@ -73,8 +73,6 @@ impl Running {
             let id = id.map_err(|error| explain(refuse(Rejection::KeyMalformed(error)), None, None))?;
             observe::identified(&id);
             let mut pending_claim = PendingClaim::new(engine.started(), id, fingerprint, finishing);
-            // A queue that redelivers every second may give up on the message before a dead consumer's lease ends.
-            pending_claim.waits_for_lease = true;
             engine.note_outer_work();
             let polled_in = Origin::current();
             let is_spawned = polled_in.is_none();
@@ -236,7 +234,7 @@ fn explain(
 ) -> DetailedError<AnyValue> {
     let retry_after = match &error {
         OnceError::Refused(Rejection::InFlight) => pending_claim.map(PendingClaim::owner_lease),
-        OnceError::Refused(_) if pending_claim.is_some_and(|pending_claim| pending_claim.awaits_recovery) => {
+        OnceError::Refused(_) if pending_claim.is_some_and(|pending_claim| pending_claim.is_temporary) => {
             pending_claim.map(PendingClaim::owner_lease)
         }
         OnceError::Refused(rejection) => rejection.retry_after().map(Duration::from_secs),

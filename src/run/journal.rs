@@ -219,6 +219,11 @@ impl Journal {
         self.calls.any
     }
 
+    /// Returns whether this attempt has started a step or a commit, or any attempt may have had a side effect in one.
+    pub(super) fn has_started_effect(&self) -> bool {
+        self.is_half_done() || self.steps.iter().any(|step| step.effect.is_some_and(|effect| effect != Effect::Never))
+    }
+
     pub(super) fn note_unread(&mut self, name: &str) {
         self.calls.unread.push(name.to_owned());
     }
@@ -247,7 +252,7 @@ impl Journal {
         step.work = step.work.begin();
         step.sent = step.sent.begin();
         step.effect = Some(effect);
-        if self.mode.tracks_half_done() && !step.stored.is_item && effect != Effect::Never {
+        if !step.stored.is_item && effect != Effect::Never {
             self.calls.running.push(index);
         }
     }
@@ -262,8 +267,7 @@ impl Journal {
         self.calls.reentered.remove(&index);
         let has_failed = !step.stored.is_finished();
         match self.mode {
-            Mode::Plain => return,
-            Mode::Tracked => self.reactions.end(index, has_failed),
+            Mode::Lenient => self.reactions.end(index, has_failed),
             Mode::Resumable if has_failed => self.skip_again(name),
             Mode::Resumable => {}
         }

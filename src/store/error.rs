@@ -153,6 +153,13 @@ impl StoreError {
 #[derive(Debug)]
 pub(crate) struct Unfit(pub(crate) String);
 
+impl StoreError {
+    /// Returns whether the call was never sent, because the crate has found a fault that an operator has to correct.
+    pub(crate) fn is_unfit(&self) -> bool {
+        self.source().is_some_and(<dyn StdError>::is::<Unfit>)
+    }
+}
+
 impl fmt::Display for Unfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)

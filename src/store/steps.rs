@@ -20,16 +20,20 @@
 //!
 //! The lists of older releases may lack any of these headers.
 //!
-//! A list without steps has one line with an empty name. It records that a run has begun its transaction.
+//! A list without steps has one line with an empty name. It records that a run has begun its transaction, or it
+//! only carries an [`EndMark`].
 //!
 //! A receipt has the same format. It lists its own commit as finished, among any earlier steps that the record does not
 //! list yet. The decisions that the record does not have yet come after the commit. A decision is stored as a finished
 //! item with its own flag.
 
+mod end_mark;
+
 use std::{fmt, sync::Arc};
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
+pub(crate) use self::end_mark::{EndMark, shows_steps};
 use super::{StoreError, Token, diagnosed};
 use crate::{
     fingerprint::Digest,

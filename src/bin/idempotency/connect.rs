@@ -138,7 +138,8 @@ pub(crate) mod redis {
 
     const NO_TLS: &str = "this build has no TLS for Redis; build with the feature redis/tokio-native-tls-comp";
 
-    /// Connects to a server or a cluster. Errors contain no password.
+    /// Connects to a server or a cluster, even one that evicts, because the CLI runs no requests. Errors contain no
+    /// password.
     pub(crate) async fn connect(url: &str) -> Result<RedisStore<ManagedRedis>, String> {
         let (scheme, address) = url.split_once(':').ok_or(MALFORMED)?;
         let scheme = scheme.to_ascii_lowercase();
@@ -146,7 +147,7 @@ pub(crate) mod redis {
         let Some(scheme) = scheme.strip_suffix("+cluster") else {
             let server = parse(&scheme, address)?;
             let name = format!("Redis at {}", server.addr());
-            return RedisStore::connect(server).await.map_err(|error| explain(&name, &scheme, &error));
+            return RedisStore::connect(server).allow_eviction().await.map_err(|error| explain(&name, &scheme, &error));
         };
         // The credentials come before the first node.
         let (credentials, nodes) = address.split_at(address.rfind('@').map_or(0, |at| at + 1));
@@ -156,7 +157,7 @@ pub(crate) mod redis {
         let tcp = TcpSettings::default().set_nodelay(true);
         let client = ClusterClient::builder(nodes).tcp_settings(tcp).connection_timeout(super::TIMEOUT / 2).build();
         let client = client.map_err(|error| format!("cannot use {name}: {error}"))?;
-        RedisStore::connect_cluster(client).await.map_err(|error| explain(&name, scheme, &error))
+        RedisStore::connect_cluster(client).allow_eviction().await.map_err(|error| explain(&name, scheme, &error))
     }
 
     /// The driver's error is dropped, because it may quote the URL.

@@ -208,11 +208,7 @@ pub(crate) async fn show(options: &Options, selection: &Show, output: &mut Outpu
     }
     match &found.steps {
         None => {}
-        // Other layers save the start of a step only when the next step finishes.
-        Some(_) if entries.is_some() => line(
-            "note",
-            "unless the layer is resumable or recommended, later steps may have started without being recorded",
-        )?,
+        Some(_) if entries.is_some() => {}
         Some(steps) if steps.is_sealed() || stored.iter().any(StoredResponse::is_sealed) => {
             line("steps", "encrypted (the right --encryption-key decrypts them)")?;
         }

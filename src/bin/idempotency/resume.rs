@@ -23,7 +23,7 @@ use crate::{
     store,
 };
 
-const UNRECORDED_STEP: &str = "unless the layer is resumable or recommended, a later step may have begun without being \
+const UNRECORDED_STEP: &str = "if a version before 0.2 has left this key, a later step may have begun without being \
     recorded, and the next attempt would repeat it";
 
 /// An operator's change to a key. The string is the step's name.
@@ -159,7 +159,7 @@ impl<'a> Checked<'a> {
         looked_up.check(&record, step, matches!(change, Change::Retract(_))).map_err(refused)?;
         let has_work = step.is_some() || entries.iter().any(|entry| !entry.stage.is_harmless());
         let outlook = Outlook::of(id, &record, &receipts, has_work);
-        // Only a recovery function or a step's start time shows that the layer records each step before it begins.
+        // Only a recovery function or a step's start time shows that each step was recorded before it began.
         if !outlook.recovery && entries.iter().all(|entry| entry.began.is_none()) {
             warnings.push(UNRECORDED_STEP.to_owned());
         }

@@ -103,7 +103,9 @@ pub(crate) async fn release(options: &Options, release: &Release, output: &mut O
 
 /// Describes the finished steps of a record, if it may have any.
 fn finished_steps(record: &Record) -> Option<String> {
-    let Ok(steps) = record.decode_steps() else { return Some("finished steps that cannot be read".to_owned()) };
+    let Ok(steps) = record.decode_steps() else {
+        return (!listing::has_empty_list(record)).then(|| "finished steps that cannot be read".to_owned());
+    };
     let finished = steps.iter().filter(|step| step.is_finished() && step.may_have_taken_effect());
     let names: Vec<_> = finished.map(|step| quote::word(step.name())).collect();
     (!names.is_empty()).then(|| format!("the finished steps {}", names.join(", ")))

@@ -14,7 +14,7 @@ use crate::{
             scope::ScopeSource,
         },
     },
-    options::SetUp,
+    options::{Sender, SetUp},
     run::Function,
 };
 
@@ -43,6 +43,7 @@ pub(crate) struct Changes {
     pub(crate) wait: Option<Duration>,
     pub(crate) request_limit: Option<usize>,
     pub(crate) set_up: SetUp,
+    pub(crate) sender: Option<Sender>,
     pub(crate) require_key: bool,
     /// Whether a validation error must never release the key, in any mode.
     pub(crate) forbids_corrections: bool,
@@ -68,7 +69,7 @@ pub(crate) struct Replaceable {
 #[derive(Debug, Clone)]
 pub(crate) enum NeverReplay {
     Also(Vec<HeaderName>),
-    Only(Vec<HeaderName>),
+    Nothing,
     ExceptCookies,
 }
 
@@ -87,6 +88,7 @@ impl Preset {
                     drops_outcome: true,
                     least_retention: Some(35 * DAY),
                     wait: Some(Duration::from_secs(10)),
+                    sender: Some(Sender::AtLeastOnce),
                     forbids_corrections: true,
                     protocol: Protocol {
                         deliveries: Some(deliveries),
@@ -106,6 +108,7 @@ impl Preset {
                 },
                 drops_outcome: true,
                 least_retention: Some(DAY),
+                sender: Some(Sender::AtLeastOnce),
                 require_key: true,
                 // Sections 6.2 to 6.5 of its RFC on checkouts: whatever the headers are, an equal body must get the
                 // first response and another body a permanent 422. Only a 5xx is exempt.

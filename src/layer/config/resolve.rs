@@ -6,30 +6,32 @@ use http::{Method, header::SET_COOKIE};
 
 use crate::{
     key::{self, Profile},
-    layer::{
-        config::{
-            options::Options,
-            preset::{Changes, NeverReplay, Preset},
-            rules::Rules,
-        },
-        request::fingerprinter::Fingerprinter,
+    layer::config::{
+        options::Options,
+        preset::{Changes, NeverReplay, Preset},
+        rules::Rules,
     },
-    options::{self, RunOptions, SetUp},
-    run::{Policy, Recovery},
+    options::{self, RunOptions, Sender, SetUp},
+    run::{Engine, Policy, Recovery},
 };
 
-/// The maximum time for which a response is held back by default, until it is complete.
-const LONGEST_RESPONSE_TIME: Duration = Duration::from_secs(30);
+/// The default time for which a response is held back until it is complete. It is well below common timeouts.
+const RESPONSE_TIME: Duration = Duration::from_secs(5);
+
+/// The longest time for which a stream waits for its client. In transactional mode, it also replaces
+/// [`RESPONSE_TIME`], because a response that streams has to commit first, and cannot be replayed.
+const LONGEST_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The default limit of axum, so that adding the layer rejects no request that worked without it.
 const REQUEST_LIMIT: usize = 2 * 1024 * 1024;
 
 /// Returns the HTTP rules, the engine's policy, and the recovery function for partially completed work.
-pub(crate) fn resolve(options: &Options) -> (Rules, Policy, Option<Recovery>) {
+pub(crate) fn resolve(options: &Options, engine: &Engine) -> (Rules, Policy, Option<Recovery>) {
     let mut run = run_options(options);
-    let rules = rules(options, run.set_up, options::resolve(&run).lease);
+    let sender = changes(options).sender.unwrap_or(Sender::Client);
+    let rules = rules(options, engine, run.set_up, options::resolve(&run, sender, engine).lease);
     run.recover = options.recover.iter().map(|recover| (recover.0)(rules.clone())).reduce(Recovery::and);
-    let mut policy = options::resolve(&run);
+    let mut policy = options::resolve(&run, sender, engine);
     // A layer that is never applied is only a template for its clones, so it scans only if it has a recovery function.
     policy.searches_unused &= run.recover.is_some();
     (rules, policy, run.recover)
@@ -46,7 +48,7 @@ pub(crate) fn run_options(options: &Options) -> RunOptions {
     }
 }
 
-fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
+fn rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Duration) -> Rules {
     let own = &options.own;
     let preset = changes(options);
     let earlier = &options.before_preset;
@@ -62,27 +64,29 @@ fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
             fingerprint = Some(next);
         }
     }
-    let default_fingerprint = if is_recommended { Fingerprinter::new().semantic() } else { Fingerprinter::new() };
-    let fingerprint = fingerprint.cloned().unwrap_or(default_fingerprint);
+    let fingerprint = fingerprint.cloned().unwrap_or_default();
+    let current_key = engine.store.fingerprint_keys().and_then(|keys| keys.current());
+    // The step keys of resumable work must survive a lost record, so by default they do not depend on an encryption key.
+    let encryption_key = options.keyed_fingerprint.or(current_key.filter(|_| set_up < SetUp::Resumable));
 
     let mut never_replay = vec![SET_COOKIE];
     let mut wants_cookies = false;
     for change in by_rank.iter().rev().flat_map(|said| &said.never_replay) {
         match change {
             NeverReplay::Also(names) => never_replay.extend_from_slice(names),
-            NeverReplay::Only(names) => never_replay.clone_from(names),
+            NeverReplay::Nothing => never_replay.clear(),
             NeverReplay::ExceptCookies => {
                 never_replay.retain(|name| name != SET_COOKIE);
                 wants_cookies = true;
             }
         }
     }
-    // An empty list is no oversight, and the store of a keyed layer encrypts the cookies.
-    wants_cookies |= never_replay.is_empty() && options.keyed_fingerprint.is_some();
     let keeps_default = |change: &_| matches!(change, NeverReplay::Also(names) if !names.contains(&SET_COOKIE));
     let drops_cookies_by_default = by_rank.iter().flat_map(|said| &said.never_replay).all(keeps_default);
 
-    let stream_patience = lease.min(LONGEST_RESPONSE_TIME);
+    let stream_patience = lease.min(LONGEST_PATIENCE);
+    let response_time =
+        if engine.transactions.is_some() { stream_patience } else { stream_patience.min(RESPONSE_TIME) };
     Rules {
         methods: by_rank.iter().find_map(|said| said.methods.clone()).unwrap_or(vec![Method::POST, Method::PATCH]),
         key_headers: by_rank.iter().find_map(|said| said.key_headers.clone()).unwrap_or(key::HEADERS.to_vec()),
@@ -93,23 +97,21 @@ fn rules(options: &Options, set_up: SetUp, lease: Duration) -> Rules {
         scope: by_rank.iter().find_map(|said| said.scope.clone()),
         needs_scope: is_recommended,
         // A constant hides nothing, and a key would only make its step keys change at each rotation.
-        keyed_fingerprint: options.keyed_fingerprint.filter(|_| !fingerprint.is_constant()),
+        keyed_fingerprint: encryption_key.filter(|_| !fingerprint.is_constant()),
         fingerprint,
         request_limit: options.request_limit.or(preset.request_limit).unwrap_or(REQUEST_LIMIT),
-        response_time: options.response_time.unwrap_or(stream_patience),
+        response_time: options.response_time.unwrap_or(response_time),
         stream_patience,
         stream_grace_period: options.stream_grace_period.unwrap_or(Duration::from_secs(10 * 60)),
         outcome: own.outcome.clone().or(earlier.outcome.clone().filter(|_| !preset.drops_outcome)),
         is_resumable: set_up >= SetUp::Resumable,
         resumes_after_failure: is_recommended,
         allows_corrections: is_recommended && !preset.forbids_corrections,
-        stores_service_errors: is_recommended,
         profile: options.profile.unwrap_or(Profile::Default),
         rejection_response: options.rejection_response.clone(),
-        warns_of_risks: is_recommended,
         warns_of_replaced_scope: own.scope.is_none() && preset.replaced.scope.is_some() && earlier.scope.is_some(),
-        warns_of_cookies: !wants_cookies && !never_replay.contains(&SET_COOKIE),
-        warns_of_lost_cookies: is_recommended && drops_cookies_by_default,
+        warns_of_cookies: !wants_cookies && current_key.is_none() && !never_replay.contains(&SET_COOKIE),
+        warns_of_lost_cookies: drops_cookies_by_default,
         never_replay,
         protocol: preset.protocol,
     }

@@ -54,13 +54,10 @@ pub(crate) struct Rules {
     pub(crate) allows_corrections: bool,
     /// Whether an `Err` from inner middleware is classified as the response that actix-web turns it into.
     #[cfg_attr(not(feature = "actix-web"), expect(dead_code, reason = "only actix-web has such errors"))]
-    pub(crate) stores_service_errors: bool,
     pub(crate) never_replay: Vec<HeaderName>,
     pub(crate) profile: Profile,
     pub(crate) rejection_response: Option<Function<Customize>>,
     pub(crate) protocol: Protocol,
-    /// Whether the remaining risks of a lost response or a second run are logged.
-    pub(crate) warns_of_risks: bool,
     pub(crate) warns_of_replaced_scope: bool,
     pub(crate) warns_of_cookies: bool,
     pub(crate) warns_of_lost_cookies: bool,
@@ -175,7 +172,7 @@ impl Rules {
 
     /// Returns the credentials for the fingerprint, unless a scope distinguishes callers.
     pub(crate) fn credentials<'a>(&self, head: &'a request::Parts) -> Option<Credentials<'a>> {
-        self.scope.is_none().then(|| Credentials::of(&head.headers, &self.key_headers))
+        self.scope.is_none().then(|| Credentials::of(head, &self.key_headers))
     }
 
     /// Returns the key of a request, on which all its key headers must agree.

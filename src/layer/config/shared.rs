@@ -32,11 +32,12 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(store: Arc<dyn Store>, transactions: Option<Arc<dyn TransactionalStore>>) -> Arc<Self> {
         let options = Options::default();
-        let (rules, policy, recovery) = resolve(&options);
+        let engine = EngineHandle::new(Engine::new(store, transactions));
+        let (rules, policy, recovery) = resolve(&options, &engine);
         Arc::new(Self {
             options,
             rules,
-            engine: EngineHandle::new(Engine::new(store, transactions)).with_policy(policy, recovery, false),
+            engine: engine.with_policy(policy, recovery, false),
             warnings: Arc::default(),
             has_met_outer: OnceLock::new(),
             #[cfg(feature = "actix-web")]
@@ -52,7 +53,7 @@ impl Shared {
     /// Resolves the rules again after the options have changed.
     pub(crate) fn resolve(&mut self) {
         self.has_met_outer.take();
-        let (rules, policy, recovery) = resolve(&self.options);
+        let (rules, policy, recovery) = resolve(&self.options, &self.engine);
         self.rules = rules;
         self.engine = self.engine.with_policy(policy, recovery, run_options(&self.options).needs_scan());
     }

@@ -6,10 +6,9 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, request};
 
 use crate::{
-    fingerprint::Fingerprint,
     layer::{body::OwnBody, config::shared::Shared},
     run::{Attempt, Recognize},
-    store::{RecordId, Token},
+    store::{Record, RecordId, Token},
 };
 
 pub(super) struct BufferedRequest {
@@ -29,12 +28,20 @@ impl BufferedRequest {
 
     pub(super) fn recognize<'a>(&'a self, shared: &'a Shared) -> impl Recognize {
         let Self { head, data, missing_encryption_key, .. } = self;
-        move |id: &RecordId, stored: Fingerprint, own| {
+        move |id: &RecordId, record: &Record, own| {
+            let stored = record.fingerprint;
             // This does not depend on `keyed_fingerprint`, so that instances with and without it can run side by side.
             let as_stored = |plain| stored.key_number().and_then(|key| shared.keyed(key, id, plain)).unwrap_or(plain);
             let credentials = shared.rules.credentials(head);
-            let recognized =
-                shared.rules.fingerprint.recognize(head, credentials.as_ref(), data, stored, own, as_stored);
+            let fingerprinter = &shared.rules.fingerprint;
+            let recognized = fingerprinter.recognize(head, credentials.as_ref(), data, stored, own, as_stored);
+            // Records of versions up to 0.1.16 lack the tenant, and the mark.
+            let recognized = recognized.or_else(|| {
+                let credentials = credentials.filter(|_| !record.token.covers_tenant())?.without_tenant()?;
+                let own = fingerprinter.of(head, Some(&credentials), data);
+                let recognized = || fingerprinter.recognize(head, Some(&credentials), data, stored, own, as_stored);
+                (as_stored(own) == stored).then_some(stored).or_else(recognized)
+            });
             if recognized.is_none() {
                 match stored.key_number().filter(|key| shared.keyed(*key, id, own).is_none()) {
                     Some(key) => _ = missing_encryption_key.set(key),

@@ -8,7 +8,7 @@ use crate::{
     layer::{
         body::OwnBody,
         config::shared::Shared,
-        framing::{frame, remove_replay_marker},
+        framing::{accept_only_identity, frame, remove_replay_marker},
         guard::{
             buffered::BufferedRequest,
             exchange::{ClearOnDrop, Exchange, call},
@@ -54,13 +54,14 @@ impl HandlerResponse {
 pub(super) async fn handle<X: Exchange + ?Sized>(
     shared: &Arc<Shared>,
     mut exchange: Pin<&mut X>,
-    request: BufferedRequest,
+    mut request: BufferedRequest,
     is_head: bool,
     run: &Run,
 ) -> (WorkReport, Result<HandlerResponse, X::ServiceError>) {
     let rules = &shared.rules;
     let form = rules.protocol.serves_browsers.then(|| Submission::of(&request.head));
     let has_wrong_type = rules.protocol.needs_json && !is_json(&request.head.headers);
+    accept_only_identity(&mut request.head.headers);
     let attempt = Attempt { layer: Some(shared.as_outer()), ..run.attempt() };
     let mut head = match call(exchange.as_mut(), request.into_request(Some(attempt))).await {
         Ok(head) => head,

@@ -28,6 +28,8 @@ use crate::{
 pub(super) enum OuterClaim {
     /// This layer's own claim has found it.
     InThisStore,
+    /// This layer's own claim has acquired another record.
+    Separate,
     /// This layer has sent no claim.
     Unknown,
 }
@@ -62,6 +64,11 @@ impl Shared {
         self.engine.note_outer_layer(attempt?);
         self.warn_of_ignored_options(attempt?, outer_claim);
         OuterRun::weaker_than(&self.engine, attempt?)
+    }
+
+    /// Logs the options that an outer layer defeats, although this layer has a record of its own.
+    pub(super) fn check_outer_layer(&self, head: &request::Parts) {
+        head.extensions.get().inspect(|outer| self.warn_of_ignored_options(outer, OuterClaim::Separate));
     }
 
     /// Adds the rules of this layer to the outer run. Returns a response if the handler must not be called.

@@ -82,21 +82,21 @@ impl<S> IdempotencyLayer<S> {
     /// `names` is either one header name or a list. The trait `HeaderNames` and the parameter `IS_LIST` exist only to
     /// accept both forms, and you never have to name them.
     ///
-    /// * A single `HeaderName` is added to the excluded headers.
-    /// * A list, which is any `IntoIterator<Item = HeaderName>`, replaces the excluded headers. So **`Set-Cookie` is
-    ///   replayed unless your list contains it**. The layer logs one warning if your list lacks `Set-Cookie`, unless
-    ///   the list is empty and the layer has `keyed_fingerprint`, which implies an encrypted store.
+    /// The names are added to the excluded headers. An empty list instead clears them, so `never_replay([])` replays
+    /// cookies. The layer then logs one warning unless its store is an `EncryptedStore`, because anyone who can read the
+    /// store could use a session cookie.
     ///
-    /// A [`recommended`](Self::recommended) layer warns once for each route whose stored success loses a cookie. Pass
-    /// `Set-Cookie` to this method if that loss is intended.
+    /// The layer warns once for each route whose stored success loses a cookie. Pass `Set-Cookie` to this method if
+    /// that loss is intended.
     ///
     /// `Date` and the connection-specific headers of RFC 9110 section 7.6.1 are never replayed, whatever this list
     /// contains.
     #[doc(alias = "exclude_headers")]
     #[must_use]
     pub fn never_replay<const IS_LIST: bool>(self, names: impl HeaderNames<IS_LIST>) -> Self {
-        let change = if IS_LIST { NeverReplay::Only } else { NeverReplay::Also };
-        self.change(|options| options.own.never_replay.push(change(names.into_names())))
+        let names = names.into_names();
+        let change = if names.is_empty() { NeverReplay::Nothing } else { NeverReplay::Also(names) };
+        self.change(|options| options.own.never_replay.push(change))
     }
 }
 

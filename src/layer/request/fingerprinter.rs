@@ -25,28 +25,32 @@ type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
 
 /// Selects the parts of a request that a retry must repeat, which make up its [`Fingerprint`].
 ///
-/// By default, the fingerprint includes each of these parts in full:
+/// By default, requests are [compared by meaning](Self::semantic), so a client may serialize its retry differently. The
+/// fingerprint includes each of these parts:
 ///
 /// * The method.
-/// * The path and the query as the client sent them. With the feature `axum`, this is also true in a nested router.
+/// * The path and the query. With the feature `axum`, that is the whole path even in a nested router.
 /// * `Content-Type`.
-/// * The bytes of the body.
+/// * The body.
 /// * The credentials, unless the layer has a [`scope`](crate::IdempotencyLayer::scope). These are `Cookie` and each
 ///   header whose name contains `account`, `auth`, `cert`, `client-id`, `consumer`, `credential`, `email`, `identity`,
 ///   `jwt`, `key`, `password`, `principal`, `secret`, `session`, `tenant`, `token` or `user`, such as `Authorization`
 ///   and `X-Api-Key`.
+/// * The tenant, unless the layer has a scope. That is the domain in `X-Forwarded-Host`, `Forwarded` or `Host`, and each
+///   header whose name has the word `company`, `customer`, `merchant`, `org`, `organisation`, `organization`,
+///   `project`, `shop`, `team` or `workspace`. A port, an IP address and a name without a dot do not count.
 ///
 /// Because the credentials are included, a second caller who sends the same request with the same key is rejected as a
-/// mismatch, and never gets the first caller's response. The drawback is that a retry is also rejected if a cookie or a
-/// token has changed since the first request. With a scope, both callers are served, and credentials may change between
-/// retries.
+/// mismatch, and never gets the first caller's response. The drawback is that a retry is also rejected if a cookie, a
+/// token or the domain has changed since the first request. With a scope, both callers are served, and all of these may
+/// change between retries.
 ///
-/// The fingerprint does not include the host, or a client certificate that appears in no header. If you distinguish
-/// callers by either of them, you have to set a scope.
+/// The layer cannot recognize a caller by a header of any other name, or by anything outside the headers, such as a
+/// client certificate or an extension. If you distinguish callers in such a way, you have to set a scope.
 ///
-/// The hash has no salt, so a route that receives a password needs `keyed_fingerprint` (feature `encryption`). Without
-/// that option, the layer looks for a password field in the first 100 bodies of each route, and logs one warning for
-/// each such route, or one for all that have no route pattern.
+/// The hash has no salt, so a route that receives a password needs an `EncryptedStore` (feature `encryption`), and in
+/// resumable mode also `keyed_fingerprint`. Otherwise the layer looks for a password field in the first 100 bodies of
+/// each route, and logs one warning for each such route, or one for all that have no route pattern.
 ///
 /// No other header is included, so `Date`, `User-Agent`, signatures and tracing headers may differ between retries. To
 /// include another header, use [`header`](Self::header).
@@ -55,23 +59,29 @@ type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
 /// use http::HeaderName;
 /// use tower_idempotency::Fingerprinter;
 ///
-/// let policy =
-///     Fingerprinter::new().semantic().header(HeaderName::from_static("api-version"));
+/// let policy = Fingerprinter::new().header(HeaderName::from_static("api-version"));
 /// ```
 #[doc(alias = "request_hash", alias = "payload_validation")]
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct Fingerprinter {
     custom: Option<Function<Custom>>,
     compares: Compares,
     canonical_json: bool,
     multipart: bool,
     headers: Vec<HeaderName>,
+    /// Whether the user has called `semantic`, as generic code does to be lenient.
+    asks_for_meaning: bool,
+}
+
+impl Default for Fingerprinter {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 /// What a fingerprint without a custom function compares, besides credentials and additional headers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Compares {
-    #[default]
     Bytes,
     Meaning,
     MeaningOfBody,
@@ -79,11 +89,17 @@ enum Compares {
 }
 
 impl Fingerprinter {
-    /// Includes the method, the path, the query, `Content-Type`, the bytes of the body, and the credentials if there is
-    /// no scope.
+    /// Creates the default fingerprinter, which compares requests [by meaning](Self::semantic).
     #[must_use]
     pub fn new() -> Self {
-        Self::default()
+        Self {
+            custom: None,
+            compares: Compares::Meaning,
+            canonical_json: false,
+            multipart: false,
+            headers: Vec::new(),
+            asks_for_meaning: false,
+        }
     }
 
     /// Computes the fingerprint with your function, instead of from the method, path, query, `Content-Type` and body.
@@ -159,7 +175,7 @@ impl Fingerprinter {
     ///   again to change it.
     #[must_use]
     pub fn custom(function: impl Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync + 'static) -> Self {
-        Self { custom: Some(Function(Arc::new(function))), ..Self::default() }
+        Self { custom: Some(Function(Arc::new(function))), ..Self::new().bytes() }
     }
 
     /// Includes one more request header with all its lines, in order. Adding a header twice has no effect.
@@ -171,8 +187,8 @@ impl Fingerprinter {
         self
     }
 
-    /// Compares requests by meaning instead of byte by byte, so a client may serialize its retry differently. Default:
-    /// off.
+    /// Compares requests by meaning instead of byte by byte, so a client may serialize its retry differently. This
+    /// is the default.
     ///
     /// | part | differences that are ignored | differences that count |
     /// | --- | --- | --- |
@@ -186,12 +202,21 @@ impl Fingerprinter {
     /// byte if it is malformed, has another charset, repeats a member, contains a lone surrogate or a noncharacter, or
     /// is nested more than 128 levels deep.
     ///
-    /// You can turn this option on in a running service. Existing records still match the same retries, and their steps
-    /// still get the same idempotency keys for gateways. However, a layer without this option rejects the retries of
-    /// requests that were stored with it. So switch all instances together, and do not turn the option off again.
+    /// Records that were stored with [`bytes`](Self::bytes) still match the same retries, and their steps keep their
+    /// keys for gateways.
     #[must_use]
     pub fn semantic(self) -> Self {
-        Self { compares: Compares::Meaning, ..self }
+        Self { compares: Compares::Meaning, asks_for_meaning: true, ..self }
+    }
+
+    /// Compares the query, `Content-Type` and the body byte by byte. Default: by [meaning](Self::semantic).
+    ///
+    /// Choose this if your handler's result depends on the exact bytes, such as the order of JSON members. A layer with
+    /// this option rejects the retries of requests that were stored without it, so do not turn it on in a running
+    /// service.
+    #[must_use]
+    pub fn bytes(self) -> Self {
+        Self { compares: Compares::Bytes, ..self }
     }
 
     /// Compares requests like [`semantic`](Self::semantic), but ignores the method, path, query and `Content-Type`. A
@@ -204,8 +229,8 @@ impl Fingerprinter {
         Self { compares: Compares::MeaningOfBody, ..self }
     }
 
-    /// Compares JSON bodies by their canonical form (RFC 8785), so whitespace, escapes and the order of members do not
-    /// matter. Default: off.
+    /// Makes [`bytes`](Self::bytes) compare JSON bodies by their canonical form (RFC 8785), so whitespace, escapes and
+    /// the order of members do not matter. Default: off.
     ///
     /// This applies to `application/json` and `*/*+json`. The raw bytes are compared instead if the canonical form
     /// could make two different bodies equal. This is the case if the body
@@ -220,7 +245,8 @@ impl Fingerprinter {
         self
     }
 
-    /// Compares multipart bodies by their parts, so the boundary does not matter. Default: off.
+    /// Makes [`bytes`](Self::bytes) compare multipart bodies by their parts, so the boundary does not matter. Default:
+    /// off.
     ///
     /// This applies to `multipart/*` with a valid boundary. The preamble, the epilogue and every byte of every part
     /// count, including the headers of the parts. The raw bytes are compared instead if the body does not follow RFC
@@ -236,6 +262,17 @@ impl Fingerprinter {
         Hashing::new(self, head, credentials)
     }
 
+    /// Returns the fingerprint of a request that is already buffered.
+    pub(crate) fn of(&self, head: &Parts, credentials: Option<&Credentials<'_>>, body: &Bytes) -> Fingerprint {
+        self.start(head, credentials).whole(self, head, &Whole::new(body))
+    }
+
+    /// Returns whether both have the same options.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        let options = |it: &Self| format!("{:?}", Self { asks_for_meaning: false, ..it.clone() });
+        options(self) == options(other)
+    }
+
     /// Treats all requests as equal. Use it only for a layer with a scope.
     pub(crate) fn nothing() -> Self {
         Self { compares: Compares::Nothing, ..Self::default() }
@@ -246,6 +283,7 @@ impl Fingerprinter {
         self.custom.is_none()
             && self.headers.is_empty()
             && self.compares == Compares::Meaning
+            && self.asks_for_meaning
             && matches!(other.compares, Compares::MeaningOfBody | Compares::Nothing)
     }
 
@@ -289,10 +327,11 @@ impl Fingerprinter {
             return is_older(self).then_some(own);
         }
         if self.compares == Compares::Nothing {
-            return Some(stored);
+            // Two deliveries differ only if both fingerprints include their bodies.
+            return [stored, own].contains(&under(self)).then_some(stored);
         }
         // No body is both JSON and multipart, so these two cover all four combinations.
-        let raw = Self { headers: self.headers.clone(), ..Self::default() };
+        let raw = Self { headers: self.headers.clone(), ..Self::new().bytes() };
         let stricter = [raw.clone(), raw.clone().canonical_json().multipart()];
         let semantic = (self.compares == Compares::MeaningOfBody).then(|| raw.semantic());
         let mut is_borrowed = false;

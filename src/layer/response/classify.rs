@@ -61,9 +61,7 @@ impl Rules {
     /// Returns whether the outcome of a response, or a warning about it, depends on which work its key has started.
     pub(crate) fn depends_on_progress(&self, head: &response::Parts) -> bool {
         let status = self.status(head);
-        status.as_u16() >= 400
-            && stated(head).is_none()
-            && (self.resumes_after_failure || Outcome::of_status(status) == Outcome::Done)
+        status.as_u16() >= 400 && stated(head).is_none()
     }
 
     /// Returns whether the trailers of a response may change its outcome.
@@ -127,10 +125,14 @@ impl Rules {
             _ if is_untouched_error && (self.allows_corrections || is_failure(status)) => Outcome::NothingDone,
             _ if self.is_resumable && is_failure(status) => Outcome::Interrupted,
             _ if self.resumes_after_failure && is_failure(status) && progress.in_any_run => Outcome::Interrupted,
+            // Releasing the key would forget the steps.
+            Outcome::NothingDone if is_failure(status) && progress.in_any_run => Outcome::Interrupted,
             // Only the handler can know that it did nothing.
             Outcome::Done if !self.protocol.final_statuses.contains(status) => Outcome::Interrupted,
             _ if self.protocol.distrusts_503 && status == StatusCode::SERVICE_UNAVAILABLE => Outcome::Interrupted,
             Outcome::Done if self.is_resumable => Outcome::Done,
+            // The request was not applied, and clients repeat it with the same key and a new token.
+            Outcome::Done if status == StatusCode::UNAUTHORIZED && !progress.in_this_run => Outcome::NothingDone,
             Outcome::Done if self.allows_corrections && is_correctable(status) && !progress.in_this_run => {
                 Outcome::NothingDone
             }

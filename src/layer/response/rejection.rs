@@ -35,8 +35,8 @@ pub(crate) struct RequestInfo {
 /// What a rejection has to know about the run that holds or held its key.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct OtherRun<'a> {
-    /// The time until its next recovery, if nothing else may continue it.
-    pub(crate) recovery_secs: Option<u64>,
+    /// The time until it may have a response, if a recovery or the run itself can still finish it.
+    pub(crate) retry_secs: Option<u64>,
     /// The headers of its response.
     pub(crate) response: Option<&'a HeaderMap>,
 }
@@ -86,7 +86,7 @@ impl Shared {
             }
             _ => {}
         }
-        if let Some(seconds) = other.recovery_secs {
+        if let Some(seconds) = other.retry_secs {
             ask_for_retry(seconds, &mut response);
         }
         match (format, rejection) {

@@ -43,11 +43,11 @@ pub(crate) fn reply_with(
         }
         Reply::Refused(rejection, cause) => {
             let is_duplicate = rejection == Rejection::InFlight && pending_claim.attempt == 0;
-            if is_duplicate && !pending_claim.awaits_recovery {
-                shared.warnings.of_in_flight(&shared.rules, &shared.engine.policy, &pending_claim.id);
+            if is_duplicate && !pending_claim.is_temporary {
+                shared.warnings.of_in_flight(&shared.engine.policy, &pending_claim.id);
             }
-            let recovery_secs = pending_claim.awaits_recovery.then(|| pending_claim.owner_lease().as_secs());
-            let other = OtherRun { recovery_secs, response: None };
+            let retry_secs = pending_claim.is_temporary.then(|| pending_claim.owner_lease().as_secs());
+            let other = OtherRun { retry_secs, response: None };
             let mut response = reject_for(shared, &rejection, info, other);
             if let Some(cause) = cause {
                 response.extensions_mut().insert(cause);

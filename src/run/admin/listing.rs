@@ -90,6 +90,12 @@ pub fn entries(id: &RecordId, record: &Record, receipts: &[StoredResponse]) -> R
     Ok(Journal::of_record(record, receipts)?.stored_steps().map(entry).collect())
 }
 
+/// Returns whether a record's step list is known to be empty, even if that list is encrypted.
+#[must_use]
+pub fn has_empty_list(record: &Record) -> bool {
+    record.steps.as_ref().is_some_and(|steps| steps.version() == Some(0))
+}
+
 /// Returns why no recovery can finish a key, if a service's recovery scan has marked it: `blocked`, `step-too-old`,
 /// `wrong-result` or `no-recovery`. Each takeover removes the mark.
 #[must_use]

@@ -20,9 +20,6 @@ impl Journal {
 
     /// Notes what later attempts have to know about a step that is about to start.
     pub(super) fn prepare(&mut self, index: usize, call: &Called<'_>, now: u64) {
-        if self.mode == Mode::Plain {
-            return;
-        }
         let Step { stored, origin, work, sent, .. } = &mut self.steps[index];
         if call.effect == Effect::WithCommit {
             if (*origin, *work) == (Origin::ThisRun, Work::NotBegun) {
@@ -55,19 +52,20 @@ impl Journal {
 
     pub(super) fn must_announce(&self, call: &Called<'_>, around: Circumstances) -> bool {
         let is_receipt = call.effect == Effect::WithCommit;
-        match self.mode {
-            // Decisions have to be in the record before the work acts on them. A receipt can carry a few decisions
-            // itself.
-            _ if self.unsaved_decisions().nth(if is_receipt { receipts::MOST_NAMES } else { 0 }).is_some() => true,
-            // Retries have to be blocked before a recovery's new step can have a side effect.
-            _ if self.leaves_handlers_path() => self.is_unnamed(call.name),
-            // A claim reads only the step list, so that list has to show that an inner layer's rules apply.
-            _ if is_receipt && self.is_stacked && !self.lists_stacked_step() && self.is_unnamed(call.name) => true,
-            _ if is_receipt => self.has_many_unnamed_before(call.name),
-            Mode::Plain => false,
-            Mode::Tracked | Mode::Resumable if around.has_snapshot => !self.is_in_record(),
-            Mode::Tracked | Mode::Resumable => self.is_unnamed(call.name),
+        // Decisions have to be in the record before the work acts on them. A receipt can carry a few decisions itself.
+        if self.unsaved_decisions().nth(if is_receipt { receipts::MOST_NAMES } else { 0 }).is_some() {
+            return true;
         }
+        // Retries have to be blocked before a recovery's new step can have a side effect.
+        if self.leaves_handlers_path() {
+            return self.is_unnamed(call.name);
+        }
+        if is_receipt {
+            // A claim reads only the step list, so that list has to show that an inner layer's rules apply.
+            let lacks_flag = self.is_stacked && !self.lists_stacked_step() && self.is_unnamed(call.name);
+            return lacks_flag || self.has_many_unnamed_before(call.name);
+        }
+        if around.has_snapshot { !self.is_in_record() } else { self.is_unnamed(call.name) }
     }
 
     fn lists_stacked_step(&self) -> bool {

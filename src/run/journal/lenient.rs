@@ -178,16 +178,9 @@ mod tests {
     #[test]
     fn what_keeps_a_handler_from_beginning_a_step_keeps_it_from_committing() {
         for step in all().filter(|step| step.visit == Visit::Unseen) {
-            let journal = journal(Mode::Tracked, step);
+            let journal = journal(Mode::Lenient, step);
             let bars_commits = journal.lenient_restriction(0) == Restriction::Commits;
             assert_eq!(journal.first_awaited(usize::MAX).is_some(), bars_commits, "{journal:?}");
         }
-    }
-
-    #[test]
-    fn a_plain_run_is_only_warned() {
-        let restrictions =
-            all().filter_map(|step| journal(Mode::Plain, step).restriction(true).map(|(restriction, _)| restriction));
-        assert_eq!(restrictions.max(), Some(Restriction::Doubtful));
     }
 }

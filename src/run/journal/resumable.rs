@@ -78,7 +78,7 @@ impl Journal {
         let is_alone = !step.stored.flags.has(Flag::Concurrent) && !step.stored.flags.has(Flag::Tolerated);
         let has_failed = !step.stored.is_finished() && !step.may_have_taken_effect();
         let is_new_here = (step.origin, step.work) == (Origin::AnotherRun, Work::NotBegun);
-        self.mode.tracks_half_done() && is_new_here && has_failed && is_alone
+        is_new_here && has_failed && is_alone
     }
 
     /// Returns whether this call is optional, and so need not wait long for other steps.

@@ -13,10 +13,10 @@ use crate::{
 impl Journal {
     /// Merges a record's step list and its receipts into a journal, for a reader that runs no work.
     pub(in crate::run) fn of_record(record: &Record, receipts: &[StoredResponse]) -> Result<Self, StoreError> {
-        let mut journal = Self::new(Mode::Tracked, Role::Handler, true);
+        let mut journal = Self::new(Mode::Lenient, Role::Handler, true);
         journal.owner = record.steps.iter().chain(receipts).find_map(Owner::of);
         journal.merge_record(Some(record.decode_steps()?), receipts.iter().map(decode).collect::<Result<_, _>>()?);
-        // Version 0.1.3 does not flag its receipts, and neither does plain mode.
+        // Older releases have not flagged all their receipts.
         for step in journal.steps.iter_mut().filter(|step| step.saved == Saved::InReceipt) {
             step.stored.flags.add(Flag::Receipt);
         }

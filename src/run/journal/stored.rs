@@ -99,7 +99,7 @@ impl Journal {
     pub(in crate::run) fn flag_unsent(&mut self) {
         let is_unsent = |step: &&mut Step| step.sent == Sent::Nothing && !step.stored.is_finished();
         for Step { stored, .. } in self.steps.iter_mut().filter(is_unsent) {
-            if self.mode.tracks_half_done() && stored.may_have_taken_effect() {
+            if stored.may_have_taken_effect() {
                 [Flag::Receipt, Flag::Unsent].into_iter().for_each(|flag| stored.flags.add(flag));
                 stored.begun_at.take_if(|_| !stored.flags.has(Flag::KeepsTime));
             }
@@ -195,7 +195,7 @@ impl Journal {
                 continue;
             }
             // Another run has finished the step, so this run's reaction to the failure of its own call is outdated.
-            let is_overtaken = other.is_finished() && self.mode.tracks_half_done() && step.work == Work::Returned;
+            let is_overtaken = other.is_finished() && step.work == Work::Returned;
             if is_overtaken && step.visit == Visit::Called {
                 step.visit = Visit::Unseen;
                 step.work = Work::NotBegun;

@@ -47,9 +47,7 @@ impl Run {
         }
         // Read the steps before the work. If the read failed afterwards, the work's response would have to be
         // discarded.
-        if self.context.step_policy().mode.tracks_half_done()
-            && let Err((rejection, cause)) = self.context.read_earlier_steps().await
-        {
+        if let Err((rejection, cause)) = self.context.read_earlier_steps().await {
             let _ = self.end(WorkReport::nothing_done()).await;
             return Start::Reply(Reply::Refused(rejection, cause));
         }

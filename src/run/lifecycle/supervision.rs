@@ -150,12 +150,7 @@ impl<'a> Supervisor<'a> {
             true => RESUMABLE.sync_scope(Arc::clone(run), || work(cx)),
             false => work(cx),
         };
-        self.watch.poll(&mut || {
-            poll = match policy.mode.tracks_half_done() {
-                true => TRACKED.sync_scope(Some(Arc::clone(run)), &mut poll_work),
-                false => poll_work(),
-            };
-        });
+        self.watch.poll(&mut || poll = TRACKED.sync_scope(Some(Arc::clone(run)), &mut poll_work));
         poll
     }
 }

@@ -16,7 +16,10 @@ use crate::{
     run::{
         journal::Journal,
         lifecycle::claim::PendingClaim,
-        rules::clock::{ago, now},
+        rules::{
+            clock::{ago, now},
+            policy::{ONCE_RETENTION, RETENTION},
+        },
         state::{
             attempt::Attempt,
             context::{JournalGuard, RunContext, RunStage},
@@ -77,7 +80,8 @@ impl Nested {
         let mut journal = outer.journal();
         let idle = Duration::from_secs(journal.state().takeover.idle_secs.into());
         let age = outer.engine.policy.record_age.unwrap_or_default().max(idle);
-        // Versions of this crate that keep no copies rely on the retention alone.
+        // Versions of this crate that kept no copies relied on the retention alone, and had a shorter default.
+        let retention = if retention == ONCE_RETENTION { RETENTION } else { retention };
         journal.date_nested(ago(if age < retention { age } else { age.max(NESTED_RETENTION) }));
         journal.enter_nested(is_spawned);
         drop(journal);

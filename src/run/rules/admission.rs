@@ -8,8 +8,12 @@ use super::policy::{LONGEST_SCAN_PAUSE, OnAbandoned, Policy};
 use crate::{
     reject::Rejection,
     response::StoredResponse,
-    store::{Claim, Claimed, Record, State, StoreError, Token},
+    store::{Claim, Claimed, Record, State, StoreError, Token, steps::EndMark},
 };
+
+/// For how many leases after the end of its lease a silent run counts as possibly alive, because only the store may have
+/// been away. Its record is kept for longer, so a client that retries for this long does not find its key expired.
+const LEASES_OF_DOUBT: u32 = 4;
 
 /// What the result of a claim means.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,6 +26,11 @@ pub(in crate::run) enum Admission {
     Conflict(Conflict),
     /// Only a recovery may continue the work, and the next one begins within this time.
     AwaitRecovery(Rejection, Duration),
+    /// The run with this token has left neither a response nor a step, so only a receipt would allow a takeover.
+    Unaccounted {
+        token: Token,
+        may_be_alive: bool,
+    },
 }
 
 /// The other run that has the record.
@@ -75,6 +84,13 @@ pub(in crate::run) fn admit(claimed: Claimed, own: &Claim, policy: &Policy) -> A
             match policy.is_recovered_anyway(steps.as_ref()) {
                 true => Admission::AwaitRecovery(Rejection::OutcomeUnknown, until_recovery(since)),
                 false => Admission::Refuse(Rejection::OutcomeUnknown),
+            }
+        }
+        State::Abandoned { since } if !is_own && policy.at_most_once && !record.has_steps() && !record.is_resumed() => {
+            match steps.as_ref().and_then(|steps| EndMark::of(steps, token)) {
+                Some(EndMark::Rerun) => Admission::Conflict(Conflict::Abandoned(token)),
+                Some(EndMark::BrokenOff) => Admission::Unaccounted { token, may_be_alive: false },
+                None => Admission::Unaccounted { token, may_be_alive: since < LEASES_OF_DOUBT * policy.lease },
             }
         }
         State::Abandoned { .. } => Admission::Conflict(Conflict::Abandoned(token)),

@@ -5,11 +5,8 @@
 /// How much the record says about the work's side effects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Mode {
-    /// A step is saved when it finishes, so only finished ones count.
-    Plain,
-    /// A step's intent is recorded before it starts, and the step is unresolved from then on. Other code may have side
-    /// effects too.
-    Tracked,
+    /// A step is unresolved from the moment at which its intent is recorded. Other code may have side effects too.
+    Lenient,
     /// Every side effect is in a step or a commit, so the engine knows what has happened.
     Resumable,
 }
@@ -23,11 +20,4 @@ pub(crate) enum Role {
     Completer,
     /// The function of `recover`, which may take another path than the handler, such as a refund.
     Compensator,
-}
-
-impl Mode {
-    /// Returns whether the record shows each started step, even after a crash during that step.
-    pub(crate) fn tracks_half_done(self) -> bool {
-        self != Self::Plain
-    }
 }

@@ -23,6 +23,15 @@ use crate::{
     },
 };
 
+/// The default lease if a takeover repeats plain work. A live run keeps its key through a failover of two minutes.
+pub(crate) const REPEATING_LEASE: Duration = Duration::from_secs(180);
+
+/// The default retention of a layer.
+pub(in crate::run) const RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The default retention of a `Once` on a durable store. Amazon SQS redelivers a message for up to 14 days.
+pub(crate) const ONCE_RETENTION: Duration = Duration::from_secs(14 * 24 * 60 * 60);
+
 /// The longest interval between two recovery scans, unless the scan has backed off.
 pub(in crate::run) const LONGEST_SCAN_PAUSE: Duration = Duration::from_secs(60);
 
@@ -44,8 +53,14 @@ pub(crate) struct Policy {
     pub(crate) lease: Duration,
     pub(crate) retention: Duration,
     pub(crate) abandoned: OnAbandoned,
+    /// Whether `Rerun` is only the default of a plain layer. A takeover then needs a step, a receipt, an operator or an
+    /// [`EndMark`](crate::store::steps::EndMark) that allows it.
+    pub(crate) at_most_once: bool,
     pub(crate) wait: Option<Duration>,
-    pub(crate) max_waiters: Option<usize>,
+    /// Whether a caller waits at least for the lease of another process, which may have died. A queue that redelivers
+    /// every second could otherwise give up on the message before that lease ends.
+    pub(crate) waits_for_lease: bool,
+    pub(crate) max_waiters: usize,
     pub(crate) outage: OnOutage,
     pub(crate) store_timeout: Duration,
     pub(crate) max_runs: Option<Arc<Semaphore>>,
@@ -61,6 +76,9 @@ pub(crate) struct Policy {
     pub(crate) expects_durable_store: bool,
     /// Whether a background task removes expired records.
     pub(crate) purges: bool,
+    /// Whether a partially completed record is kept until its work is finished. Only a recovery scan removes such a
+    /// record if it turns out to have no work.
+    pub(crate) keeps_half_done: bool,
     /// Whether the recovery scan runs.
     pub(crate) searches: bool,
     /// Whether the recovery scan starts even if the engine is never used.
@@ -69,8 +87,6 @@ pub(crate) struct Policy {
     pub(crate) recovered: Vec<Kind>,
     pub(crate) recover_after: Duration,
     pub(crate) repeat_steps_for: Duration,
-    /// Whether an unfinished step that is older than `repeat_steps_for` fails. Otherwise it is repeated with a warning.
-    pub(crate) refuses_old_steps: bool,
     /// The age of the record, if this is the policy of one recovery.
     pub(crate) record_age: Option<Duration>,
     /// Whether an earlier attempt's unfinished step may be called again. This is false for a completer or an inner
@@ -97,27 +113,29 @@ impl Default for Policy {
     fn default() -> Self {
         Self {
             lease: Duration::from_secs(30),
-            retention: Duration::from_secs(24 * 60 * 60),
+            retention: RETENTION,
             abandoned: OnAbandoned::Rerun,
+            at_most_once: false,
             wait: None,
-            max_waiters: None,
+            waits_for_lease: false,
+            max_waiters: 1000,
             outage: OnOutage::Refuse,
             store_timeout: Duration::from_secs(5),
             max_runs: None,
             max_steps: 1000,
             run_timeout: None,
             response_limit: 1024 * 1024,
-            mode: Mode::Plain,
+            mode: Mode::Lenient,
             role: Role::Handler,
             enforces_shape: false,
             expects_durable_store: false,
             purges: false,
+            keeps_half_done: false,
             searches: false,
             searches_unused: false,
             recovered: Vec::new(),
             recover_after: Duration::from_secs(5 * 60),
             repeat_steps_for: Duration::from_secs(23 * 60 * 60),
-            refuses_old_steps: false,
             record_age: None,
             repeats_steps: true,
             is_keyless: false,
@@ -159,8 +177,13 @@ impl Policy {
         pause.saturating_sub(most.mul_f64(f64::from(random) / f64::from(u32::MAX)))
     }
 
-    pub(in crate::run) fn reruns(&self) -> bool {
+    pub(crate) fn reruns(&self) -> bool {
         matches!(self.abandoned, OnAbandoned::Rerun)
+    }
+
+    /// Returns whether a record that is left as after a crash may block its retries.
+    pub(crate) fn blocks_after_crash(&self) -> bool {
+        self.at_most_once || !self.reruns()
     }
 
     /// Returns whether a recovery has started a step on this record that the handler may not have, such as a refund.
@@ -199,7 +222,6 @@ impl Policy {
     /// Adds the rules for steps that an inner resumable layer has. Its recovery functions take precedence.
     pub(in crate::run) fn add_rules_of(&mut self, inner: &Self) {
         self.enforces_shape = true;
-        self.refuses_old_steps = true;
         self.repeat_steps_for = self.repeat_steps_for.min(inner.repeat_steps_for);
         self.unsettled = Some(self.lease().unsettled.max(inner.lease().unsettled));
         self.recovered.splice(..0, inner.recovered.iter().cloned());
@@ -208,7 +230,8 @@ impl Policy {
     /// Returns the lease for a claim. Its expiry already allows for a crash after a commit, because inserting a receipt
     /// does not update the lease.
     pub(crate) fn lease(&self) -> Lease {
-        let shortest = if self.mode.tracks_half_done() { UNTIL_FINISHED } else { Duration::ZERO };
+        let shortest =
+            if self.keeps_half_done || self.mode == Mode::Resumable { UNTIL_FINISHED } else { Duration::ZERO };
         let unsettled = self.unsettled.unwrap_or_else(|| self.lease_without_steps().unsettled.max(shortest));
         Lease { term: self.lease, unsettled }
     }

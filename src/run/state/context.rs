@@ -16,6 +16,7 @@ use tokio::{
 use super::engine::{Engine, RENEWALS_PER_LEASE};
 use crate::{
     observe::Event,
+    response::StoredResponse,
     run::{
         journal::{Journal, last_calls::LastCalls},
         rules::{
@@ -24,7 +25,7 @@ use crate::{
             policy::Policy,
         },
     },
-    store::{Claim, RecordId, StoreError, Token, TransactionMonitor, monitor::Hold},
+    store::{Claim, RecordId, StoreError, Token, TransactionMonitor, monitor::Hold, steps::EndMark},
 };
 
 /// A run is logged as slow after this many leases, but not before `SHORTEST_SLOW`.
@@ -42,6 +43,7 @@ pub(crate) struct RunContext {
     /// claim.
     pub(in crate::run) attempt: u32,
     pub(in crate::run) schedule: Schedule,
+    pub(in crate::run) earlier: EarlierSteps,
     /// When the work has taken longer than the policy allows.
     pub(in crate::run) deadline: Option<Instant>,
     /// What the store reports about the transaction, in transactional mode.
@@ -66,6 +68,8 @@ pub(in crate::run) struct RunState {
     pub(in crate::run) is_shared: bool,
     /// Whether the work has ended with a response that is being stored.
     pub(in crate::run) has_response: bool,
+    /// How the run has ended, unless it has a response to store.
+    pub(in crate::run) end: Option<EndMark>,
     /// When the run is logged as unusually long.
     pub(in crate::run) slow_at: Option<Instant>,
     /// What the run has done, if it uses steps.
@@ -95,6 +99,14 @@ pub(in crate::run) struct NestedCopy {
     pub(in crate::run) token: Token,
     /// Identifies the step around the nested run, if there is one.
     pub(in crate::run) within: Option<String>,
+}
+
+/// Whether a record had steps or receipts when a run took it over.
+#[derive(Debug, Clone)]
+pub(in crate::run) enum EarlierSteps {
+    Some,
+    /// The record's list, if it has one, has only a mark and decisions.
+    None(Option<StoredResponse>),
 }
 
 /// What a claim has seen of the abandoned record that it has replaced.
@@ -171,6 +183,7 @@ impl RunContext {
             id,
             attempt,
             schedule: (Handle::current().id(), claim.lease.term),
+            earlier: EarlierSteps::None(None),
             deadline: engine.policy.run_timeout.and_then(|longest| Instant::now().checked_add(longest)),
             monitor: engine.transactions.is_some().then(|| TransactionMonitor::warning_to(&engine.warnings)),
             renewing: AsyncMutex::default(),
@@ -184,6 +197,8 @@ impl RunContext {
                 claim,
                 is_shared: false,
                 has_response: false,
+                // No work runs under a claim that has failed.
+                end: since.is_none().then_some(EndMark::Rerun),
                 journal: None,
                 takeover: Takeover::default(),
                 last_calls: None,
@@ -284,7 +299,7 @@ impl RunContext {
         let is_final = report.response_kind.looks_final() || matches!(report.final_write, FinalWrite::Complete(_));
         let is_late =
             |state: &RunState| state.is_shared || report.response_kind != ResponseKind::Success && !state.has_lease();
-        self.step_policy().mode.tracks_half_done() && is_final && is_late(&self.state())
+        is_final && is_late(&self.state())
     }
 
     pub(in crate::run) async fn progress(&self) -> Progress {

@@ -39,6 +39,7 @@ impl Coordinator {
         self.with_engine(|Engine { policy, .. }| {
             policy.unsettled = Some(policy.lease().unsettled);
             policy.abandoned = OnAbandoned::Rerun;
+            policy.at_most_once = false;
             change(policy);
         })
     }

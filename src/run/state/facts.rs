@@ -15,6 +15,7 @@ use crate::{
             policy::OnAbandoned,
         },
     },
+    store::steps::EndMark,
 };
 
 /// What a run has found out just before it ends.
@@ -31,6 +32,7 @@ impl RunContext {
     pub(in crate::run) fn conclude(&self, report: WorkReport, noticed: Noticed) -> (FinalWrite, ClientGets) {
         let of_transaction = self.transaction_effects();
         let is_partial = report.is_partial;
+        let end = if report.response_kind == ResponseKind::Missing { EndMark::BrokenOff } else { EndMark::Rerun };
         // The state stays locked from the decision to the new stage, so that no step can begin in between.
         let mut state = self.state();
         state.close_nested_runs(report.response_kind);
@@ -42,6 +44,7 @@ impl RunContext {
             observe::left_unresolved(step.name());
         }
         state.prepare_for(&final_write, is_partial);
+        state.end = (!matches!(final_write, FinalWrite::Complete(_))).then_some(end);
         // A subscriber is the user's code, which must not run under the lock.
         drop(state);
         warnings.iter().for_each(|warning| self.engine.warnings.emit(&warning.event(&self.id)));

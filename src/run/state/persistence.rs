@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    context::{RunContext, Tenure},
+    context::{EarlierSteps, RunContext, Tenure},
     engine::FIRST_PAUSE,
 };
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
     store::{
         Claim, Fenced, StoreError, Token,
         monitor::Hold,
-        steps::{Owner, decode},
+        steps::{EndMark, Owner, decode},
     },
 };
 
@@ -44,7 +44,9 @@ impl RunContext {
     async fn read_steps(&self) -> Result<Fenced, StoreError> {
         let record = self.engine.look_up(&self.id).await?;
         let Some(record) = record.filter(|record| record.token == self.token()) else { return Ok(Fenced::Lost) };
+        // A mark must not count as progress, after which a `recommended` layer would not store a 500.
         let list = record.steps.as_ref().map(decode).transpose()?;
+        let list = list.filter(|steps| !steps.is_empty() || !record.steps.iter().any(EndMark::is_in));
         let Some(receipts) = self.engine.receipts(&self.id, record.token).await? else { return Ok(Fenced::Lost) };
         if !receipts.is_empty() || list.as_ref().is_some_and(|steps| !steps.is_empty()) {
             self.engine.usage.require_scan();
@@ -162,6 +164,23 @@ impl RunContext {
     /// Returns the steps for an interrupted run's final write. If another run has held the record, this list could
     /// erase that run's steps, so [`save_shared_steps`](Self::save_shared_steps) writes them instead.
     pub(in crate::run) fn final_steps(&self) -> Option<StoredResponse> {
+        let steps = self.own_final_steps();
+        match (self.end_mark(), &self.earlier) {
+            (Some(mark), EarlierSteps::None(list)) => Some(mark.write(steps.or_else(|| list.clone()), self.token())),
+            _ => steps,
+        }
+    }
+
+    /// Returns the mark that this run has to leave if it abandons its record. Steps allow a rerun without a mark.
+    pub(in crate::run) fn end_mark(&self) -> Option<EndMark> {
+        let state = self.state();
+        let has_steps = matches!(self.earlier, EarlierSteps::Some)
+            || state.journal.as_deref().is_some_and(Journal::has_started_effect);
+        // A mark could replace the list of another run that has had the record.
+        state.end.filter(|_| self.engine.policy.at_most_once && !has_steps && !state.is_shared)
+    }
+
+    fn own_final_steps(&self) -> Option<StoredResponse> {
         let has_transaction = self.has_begun_transaction();
         let mut journal = self.journal();
         if has_transaction {
@@ -170,7 +189,7 @@ impl RunContext {
         journal.list_receipts();
         journal.flag_unsent();
         // The next attempt, or the recovery scan, has to know whether this attempt has started anything.
-        let keeps_all = self.step_policy().mode.tracks_half_done() && (journal.has_calls() || has_transaction);
+        let keeps_all = journal.has_calls() || has_transaction;
         let steps = journal.encode(keeps_all).filter(|_| !journal.state().is_shared)?;
         let state = journal.state();
         let Some(earlier) = &state.last_calls else { return Some(steps) };

@@ -64,9 +64,8 @@ impl Waiters {
 
 impl Place {
     /// Counts this retry as waiting. Returns `false` if there is no room for it.
-    pub(in crate::run) fn enter(&mut self, waiters: &Waiters, most: Option<usize>) -> bool {
+    pub(in crate::run) fn enter(&mut self, waiters: &Waiters, most: usize) -> bool {
         let count = &waiters.count;
-        let most = most.unwrap_or(usize::MAX);
         if self.count.is_none() && count.fetch_update(Relaxed, Relaxed, |n| (n < most).then_some(n + 1)).is_ok() {
             self.count = Some(Arc::clone(count));
         }

@@ -15,7 +15,7 @@ use crate::{
             step_error::Failure,
         },
     },
-    store::{StoreError, monitor::Hold, steps::Flag},
+    store::{StoreError, TransactionMonitor, monitor::Hold, steps::Flag},
 };
 
 /// The maximum length of a name. Names are stored with the results.
@@ -39,6 +39,12 @@ impl Call<'_> {
             return Err(Failure::Changed(format!(
                 "{name:?} was called within a transaction, so a retry would skip it even after a rollback; call other \
                  services before or after the transaction, and do not wrap the transaction's writes in steps"
+            )));
+        }
+        if has_effect && run.monitor.as_ref().is_some_and(TransactionMonitor::has_failed) {
+            return Err(Failure::Changed(format!(
+                "the transaction has failed, so {name:?} cannot start: the next attempt may see the transaction \
+                 succeed, and then never reach this call; propagate the transaction's error with `?`"
             )));
         }
         if has_effect && run.hold() == Hold::WriteLock {
@@ -72,10 +78,6 @@ impl Call<'_> {
         let begun_at = begun_at.filter(|_| self.called.effect == Effect::AnyTime);
         let age = begun_at.map(|time| Duration::from_millis(now().saturating_sub(time)));
         if age.is_none_or(|age| age < policy.repeat_steps_for) {
-            return Ok(());
-        }
-        if !policy.refuses_old_steps {
-            self.run.engine.warnings.emit(&Event::OldStepRepeated(&self.attempt.id, name));
             return Ok(());
         }
         self.run.engine.warnings.emit(&Event::StepTooOld(&self.attempt.id, name));

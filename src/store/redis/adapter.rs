@@ -35,6 +35,7 @@ const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 impl<C: RedisConnection> Store for RedisStore<C> {
     /// Takes one round trip for a new or completed record, and two for a record that is in flight or abandoned.
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
+        self.refuse_eviction(id).await?;
         self.batcher.claim(id, claim).await
     }
 

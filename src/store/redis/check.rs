@@ -39,11 +39,11 @@ return table.concat(missing, ' ')
 /// ```
 /// use tower_idempotency::{ManagedRedis, RedisStore, RedisWarning, store::StoreError};
 ///
-/// /// Rejects a server that may evict records when its memory is full.
+/// /// Rejects a server that loses its records on a restart.
 /// async fn is_fit(store: &RedisStore<ManagedRedis>) -> Result<bool, StoreError> {
 ///     let warnings: Vec<RedisWarning> = store.check().await?;
 ///     warnings.iter().for_each(|warning| eprintln!("{warning}"));
-///     Ok(!warnings.iter().any(|warning| matches!(warning, RedisWarning::MayEvict { .. })))
+///     Ok(!warnings.contains(&RedisWarning::NotPersistent))
 /// }
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -201,7 +201,7 @@ impl<C: RedisConnection> RedisStore<C> {
     }
 
     async fn check_writes(&self, id: &RecordId) -> Result<(), StoreError> {
-        let store = self.clone().change(|writes| writes.wait = None);
+        let store = self.clone().allow_eviction().change(|writes| writes.wait = None);
         // If the check is interrupted, its record expires without ever looking abandoned.
         let lease = Lease { term: Duration::from_secs(60), unsettled: Duration::ZERO };
         let claim = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), lease);
@@ -229,7 +229,7 @@ impl<C: RedisConnection> RedisStore<C> {
     }
 
     /// Returns the reply or the error of each primary.
-    async fn query_primaries(&self, command: &Cmd) -> Vec<RedisResult<String>> {
+    pub(super) async fn query_primaries(&self, command: &Cmd) -> Vec<RedisResult<String>> {
         let primaries = RoutingInfo::MultiNode((MultipleNodeRoutingInfo::AllMasters, None));
         let reply = match &self.cluster {
             Some(cluster) => cluster.route(command.clone(), primaries).await,
@@ -244,7 +244,7 @@ impl<C: RedisConnection> RedisStore<C> {
 }
 
 /// The lines of a reply to `INFO`.
-struct Info<'a>(&'a str);
+pub(super) struct Info<'a>(pub(super) &'a str);
 
 impl Info<'_> {
     fn get(&self, field: &str) -> Option<&str> {
@@ -252,6 +252,16 @@ impl Info<'_> {
     }
 
     /// Returns `standalone`, `cluster` or `sentinel`. Valkey has its own name for this field.
+    /// Returns the `maxmemory-policy` if the server evicts keys when its memory is full.
+    pub(super) fn evicting_policy(&self) -> Option<&str> {
+        let has_limit = self.get("maxmemory") != Some("0");
+        self.get("maxmemory_policy").filter(|policy| has_limit && !matches!(*policy, "" | "noeviction"))
+    }
+
+    pub(super) fn is_replica(&self) -> bool {
+        self.get("role") == Some("slave")
+    }
+
     fn mode(&self) -> Option<&str> {
         self.get("redis_mode").or_else(|| self.get("server_mode"))
     }
@@ -266,7 +276,7 @@ fn examine(info: &Info<'_>, is_cluster: bool, wanted: u32) -> Result<Vec<RedisWa
     if info.get("dragonfly_version").is_some() {
         return Err("Dragonfly is not supported, because it cannot run the scripts; use Redis or Valkey".to_owned());
     }
-    let is_replica = info.get("role") == Some("slave");
+    let is_replica = info.is_replica();
     match info.version() {
         None => return Err("the server does not report its version; is it Redis or Valkey?".to_owned()),
         Some(version) if version < OLDEST => {
@@ -289,12 +299,10 @@ fn examine(info: &Info<'_>, is_cluster: bool, wanted: u32) -> Result<Vec<RedisWa
         _ => {}
     }
     let mut warnings = Vec::new();
-    match info.get("maxmemory_policy") {
-        Some("noeviction") => {}
-        None | Some("") => warnings.push(RedisWarning::EvictionUnknown),
-        Some(_) if info.get("maxmemory") == Some("0") => {}
-        Some(policy) => warnings.push(RedisWarning::MayEvict { policy: policy.to_owned() }),
+    if info.get("maxmemory_policy").is_none_or(str::is_empty) {
+        warnings.push(RedisWarning::EvictionUnknown);
     }
+    warnings.extend(info.evicting_policy().map(|policy| RedisWarning::MayEvict { policy: policy.to_owned() }));
     match info.get("aof_enabled") {
         Some("1") => {}
         Some("0") => warnings.push(RedisWarning::NotPersistent),

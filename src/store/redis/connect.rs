@@ -1,11 +1,14 @@
 //! The constructors of the Redis store.
 
-use std::{error::Error, io, sync::Arc};
+use std::{error::Error, future::ready, io, sync::Arc};
 
 use futures_util::TryFutureExt;
 use redis::{IntoConnectionInfo, RedisError, cluster::ClusterClient, cluster_async::ClusterConnection};
 
-use super::{Cluster, RedisConnection, RedisStore, driver::ServerOrCluster, managed::ManagedRedis, sentinel};
+use super::{
+    Cluster, RedisConnection, RedisStore, connecting::Connecting, driver::ServerOrCluster, managed::ManagedRedis,
+    sentinel,
+};
 use crate::store::StoreError;
 
 impl<C: RedisConnection> RedisStore<C> {
@@ -32,10 +35,10 @@ impl RedisStore<ManagedRedis> {
     ///
     /// # Errors
     ///
-    /// Fails if the address is invalid, or if the server cannot be reached or rejects the password. To start during an
-    /// outage, use [`connect_lazy`](Self::connect_lazy).
-    pub async fn connect(address: impl IntoConnectionInfo) -> Result<Self, StoreError> {
-        Self::managed(ManagedRedis::server(address.into_connection_info().map_err(StoreError::unavailable)?)).await
+    /// Fails if the address is invalid, or if the server cannot be reached, rejects the password or [evicts
+    /// keys](Self::allow_eviction). To start during an outage, use [`connect_lazy`](Self::connect_lazy).
+    pub fn connect(address: impl IntoConnectionInfo) -> Connecting {
+        Connecting::new(ready(address.into_connection_info().map(ManagedRedis::server)))
     }
 
     /// Works like [`connect`](Self::connect), but connects on first use, so your service can start while Redis is down.
@@ -88,12 +91,11 @@ impl RedisStore<ManagedRedis> {
     /// # Errors
     ///
     /// Fails if no node can be reached, or if the nodes reject the password.
-    pub async fn connect_cluster(client: ClusterClient) -> Result<Self, StoreError> {
+    pub fn connect_cluster(client: ClusterClient) -> Connecting {
         Self::connect_with(move || {
             let client = client.clone();
             async move { client.get_async_connection().await }
         })
-        .await
     }
 
     /// Connects to the primary that Redis Sentinel reports, and follows it through failovers.
@@ -136,14 +138,13 @@ impl RedisStore<ManagedRedis> {
     ///
     /// Fails if an address is invalid, if no sentinel knows the name, if the sentinels do not agree within 4 s, or if
     /// the primary cannot be reached or rejects the password.
-    pub async fn connect_sentinel(
+    pub fn connect_sentinel(
         sentinels: impl IntoIterator<Item: IntoConnectionInfo>,
         primary: impl IntoConnectionInfo,
-    ) -> Result<Self, StoreError> {
+    ) -> Connecting {
         let sentinels: Result<_, _> = sentinels.into_iter().map(IntoConnectionInfo::into_connection_info).collect();
         let primary = primary.into_connection_info();
-        let connection = async { sentinel::follow(sentinels?, primary?).await };
-        Self::managed(connection.await.map_err(StoreError::unavailable)?).await
+        Connecting::new(async move { sentinel::follow(sentinels?, primary?).await })
     }
 
     /// Connects by calling `open`, and calls it again whenever the store needs a new connection.
@@ -187,14 +188,14 @@ impl RedisStore<ManagedRedis> {
     /// # Errors
     ///
     /// Fails if the first call of `open` fails.
-    pub async fn connect_with<F, C, E>(open: impl Fn() -> F + Send + Sync + 'static) -> Result<Self, StoreError>
+    pub fn connect_with<F, C, E>(open: impl Fn() -> F + Send + Sync + 'static) -> Connecting
     where
         F: Future<Output = Result<C, E>> + Send + 'static,
         C: Into<ServerOrCluster>,
         E: Into<Box<dyn Error + Send + Sync>>,
     {
         let open = move || open().map_err(|error| redis_error(error.into()));
-        Self::managed(ManagedRedis::new(open, Arc::default())).await
+        Connecting::new(ready(Ok(ManagedRedis::new(open, Arc::default()))))
     }
 
     /// Returns a second connection to the same server or cluster, for [`wait_for_replicas`](Self::wait_for_replicas).
@@ -203,11 +204,6 @@ impl RedisStore<ManagedRedis> {
     #[must_use]
     pub fn new_connection(&self) -> ManagedRedis {
         self.connection.separate()
-    }
-
-    async fn managed(connection: ManagedRedis) -> Result<Self, StoreError> {
-        let is_cluster = connection.is_cluster().await.map_err(StoreError::unavailable)?;
-        Ok(Self::with(connection.clone(), is_cluster.then_some(Cluster::Managed(connection))))
     }
 }
 

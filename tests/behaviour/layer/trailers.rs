@@ -148,7 +148,9 @@ async fn what_belongs_to_one_connection_or_one_moment_is_not_repeated() {
     let never = [http::header::SET_COOKIE, HeaderName::from_static("x-trace")];
     let server = guarded(fresh_store(), |layer| layer.never_replay(never), momentary).await;
 
-    let (first, retry) = Wire::connect(&server).await.twice(post("k", "")).await;
+    // No domain, because the retry over HTTP/2 has none.
+    let request = "POST /pay HTTP/1.1\r\nhost: a\r\nidempotency-key: k\r\ncontent-length: 0\r\n\r\n";
+    let (first, retry) = Wire::connect(&server).await.twice(request).await;
 
     for name in ["set-cookie", "connection", "keep-alive", "x-tmp", "x-trace"] {
         assert!(!first.values(name).is_empty(), "{name} is on the first answer: {first:?}");

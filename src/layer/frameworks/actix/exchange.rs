@@ -28,6 +28,7 @@ use crate::{
     layer::{
         body::{Body, BoxBody, OwnBody},
         config::shared::Shared,
+        framing::ACCEPTED_ENCODINGS,
         guard::exchange::Exchange,
         outcome::Outcome,
         response::rejection::{OtherRun, RequestInfo},
@@ -77,6 +78,12 @@ impl Handler<'_> {
         let mut request = self.request.take().expect("`guard` calls the handler at most once");
         if let Some(attempt) = guarded.extensions_mut().remove::<Attempt>() {
             request.extensions_mut().insert(attempt);
+            // `guard` has changed these only in its own copy of the headers.
+            for name in ACCEPTED_ENCODINGS {
+                if let Some(value) = guarded.headers().get(name).and_then(|value| value.as_bytes().try_into().ok()) {
+                    request.headers_mut().insert(actix_web::http::header::HeaderName::from_static(name), value);
+                }
+            }
         }
         request.set_payload(payload(guarded.into_body()));
         let (mut response, result) = match self.inner.respond(request).await {
@@ -89,11 +96,10 @@ impl Handler<'_> {
                 }
                 (response, Ok(ServiceResponse::new(request, head)))
             }
-            Err(error) if self.shared.rules.stores_service_errors => {
+            Err(error) => {
                 let (response, error) = errors::as_response(error)?;
                 (response.map(SendBody::Whole), Err(error))
             }
-            Err(error) => return Err(error),
         };
         // In a response to HEAD, the header describes the body of a GET.
         if let Some(size) = response.body().size_hint().exact().filter(|_| !is_head) {

@@ -76,13 +76,18 @@ impl Shared {
 
         let own = &self.engine.policy;
         let other = &outer.engine.policy;
+        // The outer layer would block a retry that this one expects.
+        let is_blocked = other.at_most_once && !own.at_most_once;
+        if outer_claim == OuterClaim::Separate {
+            return Vec::from_iter((is_blocked && own.reruns()).then_some("on_abandoned"));
+        }
+        let has_other_policy = on_abandoned.is_some() && discriminant(&own.abandoned) != discriminant(&other.abandoned);
         let is_resumable = *set_up == SetUp::Resumable;
         // The recovery scan of this layer reads only its own store.
         let is_scanned = outer_claim == OuterClaim::InThisStore || Arc::ptr_eq(&self.engine.store, &outer.engine.store);
         let recovers = is_resumable && is_scanned || own.is_recovered_by(other);
         let has_permits = |own| other.max_runs.as_ref().is_some_and(|other| Arc::ptr_eq(own, other));
         let has_fingerprint = !fingerprints.is_empty() || !before_preset.fingerprints.is_empty();
-        let fingerprint = |layer: &Self| format!("{:?}", layer.rules.fingerprint);
         let is_strict_form = self.rules.protocol.serves_browsers && !self.rules.protocol.replays_changed_forms;
         let options = [
             ("strict_form", is_strict_form && outer.rules.protocol.replays_changed_forms),
@@ -90,7 +95,7 @@ impl Shared {
             ("transactional", self.engine.transactions.is_some() && outer.engine.transactions.is_none()),
             ("lease", lease.is_some() && own.lease != other.lease),
             ("retention", retention.or(before_preset.retention).is_some() && own.retention != other.retention),
-            ("on_abandoned", on_abandoned.is_some() && discriminant(&own.abandoned) != discriminant(&other.abandoned)),
+            ("on_abandoned", is_blocked || has_other_policy),
             ("on_outage", on_outage.is_some() && own.outage != other.outage),
             ("wait", wait.is_some() && own.wait != other.wait),
             ("max_waiters", max_waiters.is_some() && own.max_waiters != other.max_waiters),
@@ -103,8 +108,8 @@ impl Shared {
             ("stream_grace_period", stream_grace_period.is_some_and(|time| time != outer.rules.stream_grace_period)),
             ("never_replay", self.rules.never_replay.iter().any(|name| !outer.rules.never_replay.contains(name))),
             ("outcome", self.rules.outcome.is_some() && outer.rules.outcome.is_none()),
-            ("fingerprint", has_fingerprint && fingerprint(self) != fingerprint(outer)),
-            ("keyed_fingerprint", keyed_fingerprint.is_some() && outer.options.keyed_fingerprint.is_none()),
+            ("fingerprint", has_fingerprint && !self.rules.fingerprint.is_like(&outer.rules.fingerprint)),
+            ("keyed_fingerprint", keyed_fingerprint.is_some() && outer.rules.keyed_fingerprint.is_none()),
             ("repeat_steps_for", !is_resumable && own.repeat_steps_for < other.repeat_steps_for),
             ("recover_from or recover", !recovers),
         ];

@@ -10,7 +10,10 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Compares, Fingerprint, Fingerprinter, json, multipart};
 
+mod credentials;
 mod semantic;
+
+pub(crate) use credentials::Credentials;
 
 /// A fingerprint in progress. It starts with the head, continues with the body, and is finished with both.
 #[derive(Debug)]
@@ -148,70 +151,6 @@ pub(crate) fn sent_uri(head: &Parts) -> &Uri {
         return &original.0;
     }
     &head.uri
-}
-
-/// The names of the headers that identify the caller, sorted so that the order in the request does not matter.
-///
-/// These are `Cookie` and each header whose name contains a word of `is_credential`, except `User-Agent` and the
-/// headers that can carry the idempotency key. A list of full names would not be enough, because each API chooses its
-/// own names.
-// Whole cookies are compared, because the layer cannot know which one authenticates a caller. A false mismatch costs a
-// client its retry, but a missed one would show a customer the response of another.
-#[derive(Debug)]
-pub(crate) struct Credentials<'a>(Vec<&'a HeaderName>);
-
-impl<'a> Credentials<'a> {
-    pub(crate) fn of(headers: &'a HeaderMap, key_headers: &[HeaderName]) -> Self {
-        let mut names: Vec<_> =
-            headers.keys().filter(|name| !key_headers.contains(name) && is_credential(name)).collect();
-        names.sort_unstable_by_key(|name| name.as_str());
-        Self(names)
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    fn add_to(&self, frames: &mut Frames, headers: &HeaderMap) {
-        for name in &self.0 {
-            frames.optional(Some(name.as_str().as_bytes()));
-            if **name == header::COOKIE {
-                // Over HTTP/2 a client may send each cookie in its own header line (RFC 9113 section 8.2.3).
-                let lines = headers.get_all(header::COOKIE).iter();
-                let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-                cookies.for_each(|cookie| frames.optional(Some(cookie.trim_ascii())));
-                frames.optional(None);
-            } else {
-                frames.lines(headers, name);
-            }
-        }
-        frames.optional(None);
-    }
-}
-
-fn is_credential(name: &HeaderName) -> bool {
-    // Nearly every request has these.
-    if matches!(name.as_str(), "host" | "content-type" | "content-length" | "accept" | "accept-encoding" | "user-agent")
-    {
-        return false;
-    }
-    let text = name.as_str().as_bytes();
-    // Looks at each letter once, because this runs for each header of each request.
-    let begins = |at: usize, words: &[&[u8]]| words.iter().any(|word| text[at..].starts_with(word));
-    let has_word = (0..text.len()).any(|at| match text[at] {
-        b'a' => begins(at, &[b"auth", b"account"]),
-        b'c' => begins(at, &[b"cert", b"client-id", b"consumer", b"credential"]),
-        b'e' => begins(at, &[b"email"]),
-        b'i' => begins(at, &[b"identity"]),
-        b'j' => begins(at, &[b"jwt"]),
-        b'k' => begins(at, &[b"key"]),
-        b'p' => begins(at, &[b"password", b"principal"]),
-        b's' => begins(at, &[b"secret", b"session"]),
-        b't' => begins(at, &[b"tenant", b"token"]),
-        b'u' => begins(at, &[b"user"]),
-        _ => false,
-    });
-    has_word || *name == header::COOKIE
 }
 
 /// The start of each input. No part of the input may change, because stored records and the keys of steps depend on it.

@@ -16,7 +16,7 @@ fn head(method: &str, uri: &str, lines: &[(&str, &str)]) -> Parts {
 /// Computes the fingerprint of a body that arrives in pieces. It includes no credentials if the layer has a scope.
 fn run(policy: &Fingerprinter, head: &Parts, body: &str, is_scoped: bool) -> Fingerprint {
     let key_headers = [HeaderName::from_static("idempotency-key")];
-    let credentials = (!is_scoped).then(|| Credentials::of(&head.headers, &key_headers));
+    let credentials = (!is_scoped).then(|| Credentials::of(head, &key_headers));
     let mut hashing = policy.start(head, credentials.as_ref());
     body.as_bytes().chunks(5).for_each(|piece| hashing.update(piece));
     hashing.finish(policy, head, &Bytes::copy_from_slice(body.as_bytes()))

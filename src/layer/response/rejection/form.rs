@@ -14,7 +14,8 @@ pub(super) fn reject(
     first: Option<&HeaderMap>,
     response: &mut Response<Bytes>,
 ) {
-    let (title, advice) = words(rejection, info);
+    let is_pending = *rejection == Rejection::OutcomeUnknown && response.headers().contains_key(header::RETRY_AFTER);
+    let (title, advice) = words(if is_pending { &Rejection::InFlight } else { rejection }, info);
     let escaped = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;");
     let name = rejection.name();
     let mut advice = escaped(advice);
@@ -49,7 +50,7 @@ pub(super) fn reject(
 ///
 /// A reload sends the same key, so it is safer than a new form, which has a new key. The advice therefore never
 /// suggests a new form without a check while the first may have taken effect. Nor does it promise a single run, because
-/// a reload after a crash runs a plain handler again.
+/// a reload after a crash may run the handler again.
 fn words(rejection: &Rejection, info: RequestInfo) -> (&'static str, &'static str) {
     // This says nothing about earlier submissions, whose record the layer has not seen.
     const REJECTED: &str = "This submission was not accepted";

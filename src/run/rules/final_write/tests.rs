@@ -20,7 +20,7 @@ const RESTRICTIONS: [Restriction; 5] =
 
 fn every_combination() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
     let facts = |(effects, restriction), bits: usize| RunFacts {
-        mode: [Mode::Plain, Mode::Tracked, Mode::Resumable][bits / 128],
+        mode: [Mode::Lenient, Mode::Resumable][bits / 128],
         attempt: if bits & 1 > 0 { 2 } else { 1 },
         effects,
         restriction,
@@ -32,7 +32,7 @@ fn every_combination() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
         guards_reruns: bits & 64 > 0,
     };
     let pairs = EFFECTS.into_iter().flat_map(|effects| RESTRICTIONS.map(|restriction| (effects, restriction)));
-    let all = pairs.flat_map(move |pair| (0..3 * 128).map(move |bits| facts(pair, bits)));
+    let all = pairs.flat_map(move |pair| (0..2 * 128).map(move |bits| facts(pair, bits)));
     all.flat_map(|facts| KINDS.map(|response_kind| (response_kind, facts)))
 }
 

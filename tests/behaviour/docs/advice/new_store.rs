@@ -14,7 +14,7 @@ use axum::{
 use support::prelude::Runs;
 use tower::{Layer as _, ServiceExt, layer::layer_fn};
 use tower_idempotency::{
-    Attempt, IdempotencyKey, IdempotencyLayer, KeyStatus, MemoryStore, Outcome, Settled, StepError, Store,
+    Attempt, IdempotencyKey, IdempotencyLayer, KeyStatus, MemoryStore, OnAbandoned, Outcome, Settled, StepError, Store,
     store::RecordId,
 };
 
@@ -29,6 +29,8 @@ pub(super) fn during_migration(
     // The old layer adds an `Outcome` to each response that it has not stored, which
     // overrides this function. The new layer stores all other responses, even errors.
     let new = new.outcome(|_| Outcome::Done);
+    // The old layer also decides whether an interrupted request runs again.
+    let new = new.on_abandoned(OnAbandoned::Rerun);
     routes.route_layer(old).route_layer(new)
 }
 
@@ -41,6 +43,7 @@ fn while_emptying(
     old_id: fn(&Request) -> Option<RecordId>,
 ) -> Router {
     let copying = new.clone().outcome(|_| Outcome::Done);
+    let copying = copying.on_abandoned(OnAbandoned::Rerun);
     routes.route_layer(layer_fn(move |route: Route| {
         let both = copying.layer(old.layer(route.clone()));
         let alone = new.layer(route);
@@ -173,7 +176,7 @@ async fn after_the_move_a_retry_runs_only_if_the_old_layer_would_have_run_it() {
                 let alone = routes.clone().route_layer(layer(old));
                 let expected = [send(alone.clone()).await, send(alone).await];
                 let first = send(during_migration(routes.clone(), layer(old), new.clone())).await;
-                let (_, ran) = send(routes.route_layer(new)).await;
+                let (_, ran) = send(routes.route_layer(new.on_abandoned(OnAbandoned::Rerun))).await;
                 let case = format!("{old_name} to {new_name}, {code}, with a step: {has_step}");
                 assert_eq!((first, ran), (expected[0], expected[1].1), "{case}");
             }

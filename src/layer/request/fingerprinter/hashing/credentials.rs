@@ -1,0 +1,121 @@
+//! Finds the parts of a request that identify its caller, for a layer without a scope.
+
+use http::{HeaderMap, HeaderName, header, request::Parts};
+
+use super::{Frames, sent_uri};
+
+/// What identifies the caller: the domain that it called, and some headers.
+///
+/// These are `Cookie` and each header whose name contains a word of `is_credential` or `names_tenant`, except
+/// `User-Agent` and the headers that can carry the idempotency key. A list of full names would not be enough, because
+/// each API chooses its own names.
+// Whole cookies are compared, because the layer cannot know which one authenticates a caller. A false mismatch costs a
+// client its retry, but a missed one would show a customer the response of another.
+#[derive(Debug)]
+pub(crate) struct Credentials<'a> {
+    /// Sorted, so that the order in the request does not matter.
+    names: Vec<&'a HeaderName>,
+    domain: Option<&'a str>,
+}
+
+impl<'a> Credentials<'a> {
+    pub(crate) fn of(head: &'a Parts, key_headers: &[HeaderName]) -> Self {
+        let identifies =
+            |name: &&HeaderName| !key_headers.contains(name) && (is_credential(name) || names_tenant(name));
+        let mut names: Vec<_> = head.headers.keys().filter(identifies).collect();
+        names.sort_unstable_by_key(|name| name.as_str());
+        Self { names, domain: domain(head) }
+    }
+
+    /// Returns what the versions up to 0.1.16 compared, if that was less.
+    pub(crate) fn without_tenant(&self) -> Option<Self> {
+        let names: Vec<_> = self.names.iter().copied().filter(|name| is_credential(name)).collect();
+        (self.domain.is_some() || names.len() < self.names.len()).then_some(Self { names, domain: None })
+    }
+
+    /// Returns whether no header identifies the caller. A domain says nothing, because nearly every request has one.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+
+    pub(super) fn add_to(&self, frames: &mut Frames, headers: &HeaderMap) {
+        if let Some(domain) = self.domain {
+            // No header has this name.
+            frames.optional(Some(b":domain"));
+            frames.field(domain.to_ascii_lowercase().as_bytes());
+        }
+        for name in &self.names {
+            frames.optional(Some(name.as_str().as_bytes()));
+            if **name == header::COOKIE {
+                // Over HTTP/2 a client may send each cookie in its own header line (RFC 9113 section 8.2.3).
+                let lines = headers.get_all(header::COOKIE).iter();
+                let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+                cookies.for_each(|cookie| frames.optional(Some(cookie.trim_ascii())));
+                frames.optional(None);
+            } else {
+                frames.lines(headers, name);
+            }
+        }
+        frames.optional(None);
+    }
+}
+
+/// Returns the domain that the client called, without its port. An address or a name without a dot does not count,
+/// because a load balancer may put each instance's own there.
+fn domain(head: &Parts) -> Option<&str> {
+    let (mut forwarded_host, mut forwarded, mut own) = (None, None, None);
+    // Comparing a few names is cheaper than hashing three.
+    for (name, value) in &head.headers {
+        let first = match name.as_str() {
+            "x-forwarded-host" => &mut forwarded_host,
+            "forwarded" => &mut forwarded,
+            "host" => &mut own,
+            _ => continue,
+        };
+        *first = first.or(value.to_str().ok());
+    }
+    let host = forwarded_host.or_else(|| host_in(forwarded?)).or_else(|| sent_uri(head).host()).or(own)?;
+    // Each further proxy appends to `X-Forwarded-Host`.
+    let name = host.split([',', ':']).next()?.trim().trim_end_matches('.');
+    let (_, last) = name.rsplit_once('.')?;
+    last.starts_with(|first: char| first.is_ascii_alphabetic()).then_some(name)
+}
+
+/// Returns the host in the first element of a `Forwarded` header (RFC 7239).
+fn host_in(forwarded: &str) -> Option<&str> {
+    let mut pairs = forwarded.split(',').next()?.split(';').filter_map(|pair| pair.trim().split_once('='));
+    pairs.find(|(name, _)| name.eq_ignore_ascii_case("host")).map(|(_, host)| host.trim_matches('"'))
+}
+
+/// Compares whole words, because these are parts of too many others.
+fn names_tenant(name: &HeaderName) -> bool {
+    name.as_str().split(['-', '_']).any(|word| {
+        matches!(word, "company" | "customer" | "merchant" | "org" | "organisation" | "organization")
+            || matches!(word, "project" | "shop" | "team" | "workspace")
+    })
+}
+
+fn is_credential(name: &HeaderName) -> bool {
+    // Nearly every request has these.
+    if matches!(name.as_str(), "host" | "content-type" | "content-length" | "accept" | "accept-encoding" | "user-agent")
+    {
+        return false;
+    }
+    let text = name.as_str().as_bytes();
+    // Looks at each letter once, because this runs for each header of each request.
+    let begins = |at: usize, words: &[&[u8]]| words.iter().any(|word| text[at..].starts_with(word));
+    let has_word = (0..text.len()).any(|at| match text[at] {
+        b'a' => begins(at, &[b"auth", b"account"]),
+        b'c' => begins(at, &[b"cert", b"client-id", b"consumer", b"credential"]),
+        b'e' => begins(at, &[b"email"]),
+        b'i' => begins(at, &[b"identity"]),
+        b'j' => begins(at, &[b"jwt"]),
+        b'k' => begins(at, &[b"key"]),
+        b'p' => begins(at, &[b"password", b"principal"]),
+        b's' => begins(at, &[b"secret", b"session"]),
+        b't' => begins(at, &[b"tenant", b"token"]),
+        b'u' => begins(at, &[b"user"]),
+        _ => false,
+    });
+    has_word || *name == header::COOKIE
+}
