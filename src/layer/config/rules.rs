@@ -52,8 +52,6 @@ pub(crate) struct Rules {
     /// Whether an extractor's rejection releases the key if this run has not started a step, a commit or its
     /// transaction.
     pub(crate) allows_corrections: bool,
-    /// Whether an `Err` from inner middleware is classified as the response that actix-web turns it into.
-    #[cfg_attr(not(feature = "actix-web"), expect(dead_code, reason = "only actix-web has such errors"))]
     pub(crate) never_replay: Vec<HeaderName>,
     pub(crate) profile: Profile,
     pub(crate) rejection_response: Option<Function<Customize>>,
