@@ -17,7 +17,6 @@ pub async fn payments(
     store.migrate_receipts().await?; // Creates all of the store's tables.
     let layer = stripe(store, endpoint, secret)
         .resumable()
-        .lease(Duration::from_secs(30)) // A second run repeats nothing that finished.
         .run_timeout(Duration::from_secs(120)); // Frees the event if a call hangs.
     let routes = Router::new().route("/webhooks/stripe", post(receive));
     Ok((routes.route_layer(layer.clone()).with_state(pool), layer))

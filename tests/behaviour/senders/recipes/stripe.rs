@@ -1,4 +1,4 @@
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use axum::http::HeaderMap;
 use hmac::{Hmac, KeyInit, Mac};
@@ -12,11 +12,9 @@ pub fn stripe<S: Store>(
 ) -> IdempotencyLayer<S> {
     assert!(!secret.is_empty(), "anyone could sign with an empty secret");
     let id = KeySource::json("/id");
-    IdempotencyLayer::new(store)
-        .webhook(endpoint, id, move |head, body| {
-            verify(&secret, &head.headers, body) == Some(true)
-        })
-        .lease(Duration::from_secs(180)) // Covers a store outage of 90 s.
+    IdempotencyLayer::new(store).webhook(endpoint, id, move |head, body| {
+        verify(&secret, &head.headers, body) == Some(true)
+    })
 }
 
 fn verify(secret: &str, headers: &HeaderMap, body: &[u8]) -> Option<bool> {

@@ -18,7 +18,7 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let store = PostgresStore::new(pool.clone());
     store.migrate().await?; // Creates the store's table.
-    let layer = form_layer(EncryptedStore::new(store, keys)).keyed_fingerprint();
+    let layer = form_layer(EncryptedStore::new(store, keys));
     let sessions = SessionManagerLayer::new(MemoryStore::default()); // Use your own.
     let routes = Router::new().route("/", get(show)).route("/comments", post(save));
     let app = guard(routes.with_state(pool), layer.clone(), sessions);

@@ -1,7 +1,5 @@
 //! The layer of `docs/production.md`, and the router of `docs/sessions.md`. Tests compare the texts.
 
-use std::time::Duration;
-
 use axum::http::Method;
 use tower_idempotency::{EncryptedStore, EncryptionKeys};
 
@@ -12,12 +10,8 @@ type Idempotency<S> = IdempotencyLayer<EncryptedStore<S>>;
 pub(super) fn idempotency<S: Store>(store: S, keys: EncryptionKeys) -> Idempotency<S> {
     IdempotencyLayer::new(EncryptedStore::new(store, keys))
         .recommended()
-        .keyed_fingerprint()
         .require_key()
         .methods([Method::POST, Method::PATCH, Method::PUT, Method::DELETE])
-        .lease(Duration::from_secs(180)) // Covers a database failover of 90 s.
-        .wait(Duration::from_secs(25))
-        .response_time(Duration::from_secs(5))
 }
 
 use axum::middleware::{map_request, map_response};
