@@ -126,7 +126,7 @@ impl Rules {
             _ if self.is_resumable && is_failure(status) => Outcome::Interrupted,
             _ if self.resumes_after_failure && is_failure(status) && progress.in_any_run => Outcome::Interrupted,
             // Releasing the key would forget the steps.
-            Outcome::NothingDone if is_failure(status) && progress.in_any_run => Outcome::Interrupted,
+            Outcome::NothingDone if is_failure(status) && progress.has_steps => Outcome::Interrupted,
             // Only the handler can know that it did nothing.
             Outcome::Done if !self.protocol.final_statuses.contains(status) => Outcome::Interrupted,
             _ if self.protocol.distrusts_503 && status == StatusCode::SERVICE_UNAVAILABLE => Outcome::Interrupted,

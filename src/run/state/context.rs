@@ -158,6 +158,8 @@ pub(crate) struct Progress {
     pub(crate) in_this_run: bool,
     /// Also `true` if the record cannot be read.
     pub(crate) in_any_run: bool,
+    /// The same, except that the transaction of this run does not count.
+    pub(crate) has_steps: bool,
     pub(crate) has_finished_steps: bool,
     /// Whether the work is resumable, and no attempt can have had a side effect.
     pub(crate) is_untouched: bool,
@@ -306,10 +308,13 @@ impl RunContext {
         let is_unknown = self.attempt > 1 && self.load_steps().await.is_err();
         let state = self.state();
         let journal = state.journal.as_deref();
-        let in_this_run = journal.is_some_and(Journal::has_calls) || self.has_begun_transaction();
+        let has_calls = journal.is_some_and(Journal::has_calls);
+        let in_this_run = has_calls || self.has_begun_transaction();
+        let has_steps = has_calls || is_unknown || journal.is_some_and(Journal::is_in_record);
         Progress {
             in_this_run,
-            in_any_run: in_this_run || is_unknown || journal.is_some_and(Journal::is_in_record),
+            in_any_run: in_this_run || has_steps,
+            has_steps,
             has_finished_steps: journal.is_some_and(Journal::has_finished_steps),
             is_untouched: self.is_untouched(journal),
             has_only_nested_error: self.engine.policy.mode == Mode::Resumable
