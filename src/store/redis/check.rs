@@ -251,7 +251,6 @@ impl Info<'_> {
         self.0.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).map(str::trim_end)
     }
 
-    /// Returns `standalone`, `cluster` or `sentinel`. Valkey has its own name for this field.
     /// Returns the `maxmemory-policy` if the server evicts keys when its memory is full.
     pub(super) fn evicting_policy(&self) -> Option<&str> {
         let has_limit = self.get("maxmemory") != Some("0");
@@ -262,6 +261,7 @@ impl Info<'_> {
         self.get("role") == Some("slave")
     }
 
+    /// Returns `standalone`, `cluster` or `sentinel`. Valkey has its own name for this field.
     fn mode(&self) -> Option<&str> {
         self.get("redis_mode").or_else(|| self.get("server_mode"))
     }
