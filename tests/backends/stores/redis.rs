@@ -18,6 +18,7 @@ mod batches;
 mod connections;
 mod demotion;
 mod dropped_calls;
+mod eviction;
 mod failover;
 mod intercepted;
 mod listing;

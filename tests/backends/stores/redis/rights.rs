@@ -128,6 +128,12 @@ async fn a_server_that_does_not_report_its_eviction_or_persistence_gets_a_warnin
 }
 
 #[tokio::test]
+async fn a_server_that_hides_its_eviction_policy_is_accepted() {
+    let server = Server::start(&["--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru"]);
+    claimed(&RedisStore::new(Hosted(server.connect_patiently().await, Difference::Hides("maxmemory"))), "k").await;
+}
+
+#[tokio::test]
 async fn a_check_fails_if_a_retry_would_not_get_the_stored_response() {
     let server = Server::start(&[]);
     for difference in [Difference::RepliesWithNull, Difference::Overwrites] {

@@ -13,7 +13,7 @@ use tower_idempotency::{ManagedRedis, RedisStore, Store};
 use uuid::Uuid;
 
 /// Starts a sentinel that names this primary in this epoch, also after a restart. It has no quorum for a failover.
-fn sentinel(primary: &Server, epoch: u32) -> Server {
+pub(super) fn sentinel(primary: &Server, epoch: u32) -> Server {
     let settings = format!("--sentinel monitor shop 127.0.0.1 {} 9 --sentinel config-epoch shop {epoch}", primary.port);
     let sentinel = Server::start(&Vec::from_iter(settings.split(' ')));
     wait_until_it_has_met_its_primary(&sentinel);
