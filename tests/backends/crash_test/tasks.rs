@@ -144,6 +144,6 @@ fn of_two_steps_side_by_side_the_report_names_the_faulty_one() {
         })
     };
     let report = trial(handler, [2, 0, 0]).to_string();
-    finding_between(&report, "claim", "\"price\"");
+    finding_between(&report, "start of the step \"price\"", "\"price\"");
     assert!(!report.contains("\"fee\""), "{report}");
 }

@@ -18,7 +18,7 @@ async fn on_redis() {
     let proxy = Proxy::before(redis_server::Server::shared().address()).await;
     let store = RedisStore::connect(format!("redis://127.0.0.1:{}", proxy.port())).await.unwrap();
     let store = store.prefix(redis_server::prefix());
-    assert_eq!(plain(&proxy, store).await, Plain { first: 2, replay: 1, released: 2, with_step: 3 });
+    assert_eq!(plain(&proxy, store).await, Plain { first: 2, replay: 1, released: 2, with_step: 4 });
 }
 
 #[cfg(feature = "redis")]

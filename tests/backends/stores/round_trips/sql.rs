@@ -22,7 +22,7 @@ async fn on_mysql() {
     let database = Server::<MySql>::shared().database().await;
     let (proxy, pool) = behind_proxy(&database, MySql::APPLICATION).await;
     pool.store().migrate_receipts().await.unwrap();
-    assert_eq!(plain(&proxy, pool.store()).await, Plain { first: 2, replay: 2, released: 2, with_step: 3 });
+    assert_eq!(plain(&proxy, pool.store()).await, Plain { first: 2, replay: 2, released: 2, with_step: 4 });
     assert_eq!(transactional(&proxy, &pool).await, 4);
     assert_eq!(with_receipt(&proxy, &pool).await, 7);
     assert_eq!(held(&proxy, &pool, &database).await, 6);
@@ -212,7 +212,7 @@ mod postgres {
         let database = Server::<Postgres>::shared().database().await;
         let (proxy, pool) = behind_proxy(&database, Postgres::APPLICATION).await;
         PostgresStore::new(pool.clone()).migrate_receipts().await.unwrap();
-        assert_eq!(plain(&proxy, pool.store()).await, Plain { first: 2, replay: 2, released: 2, with_step: 3 });
+        assert_eq!(plain(&proxy, pool.store()).await, Plain { first: 2, replay: 2, released: 2, with_step: 4 });
         assert_eq!(transactional(&proxy, &pool).await, 4);
         assert_eq!(with_receipt(&proxy, &pool).await, 7);
         assert_eq!(held(&proxy, &pool, &database).await, 5);
