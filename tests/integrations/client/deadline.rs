@@ -54,11 +54,11 @@ async fn an_empty_default_budget_ends_the_retries_of_requests_without_a_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn by_default_the_last_attempt_begins_after_two_minutes() {
+async fn by_default_the_last_attempt_begins_after_five_minutes() {
     for does in [IN_FLIGHT, Break, Answer(500, &[])] {
         let (_, tries) = play(RetryPolicy::new(), keyed(), &[does]).await;
         let last = tries.last().unwrap().as_millis();
-        assert!((119_000..=120_001).contains(&last), "{tries:?}");
+        assert!((299_000..=300_001).contains(&last), "{tries:?}");
     }
 }
 
@@ -97,7 +97,7 @@ async fn the_deadline_of_each_request_counts_from_the_start_of_its_first_attempt
         sleep(Duration::from_secs(70)).map(|()| Err::<Response<()>, _>("timed out"))
     });
     let mut client = ServiceBuilder::new().layer(RetryLayer::new(RetryPolicy::new())).service(server);
-    for total in [2, 4] {
+    for total in [5, 10] {
         client.ready().await.unwrap().call(keyed()).await.unwrap_err();
         assert_eq!(runs.total(), total);
     }

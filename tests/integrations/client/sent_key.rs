@@ -27,7 +27,7 @@ async fn the_caller_learns_the_key_after_any_failure() {
             let key = SentKey::new();
             let request = own.iter().fold(Request::post("/"), |request, name| request.header(*name, "mine"));
             let call = client.oneshot(request.extension(key.clone()).body(()).unwrap());
-            let result = timeout(Duration::from_secs(if failure == "dropped" { 1 } else { 165 }), call).await;
+            let result = timeout(Duration::from_secs(if failure == "dropped" { 1 } else { 345 }), call).await;
 
             assert_eq!(result.is_err(), failure == "dropped");
             let sent = key.get().unwrap();

@@ -28,7 +28,7 @@ use tower_http::{
     catch_panic::CatchPanicLayer, cors::CorsLayer, limit::RequestBodyLimitLayer, timeout::TimeoutLayer,
     trace::TraceLayer,
 };
-use tower_idempotency::{Attempt, Body, IdempotencyLayer, MemoryStore, RunToEndLayer};
+use tower_idempotency::{Body, IdempotencyLayer, MemoryStore, RunToEndLayer};
 
 /// How long a request waits for a charge that is held.
 const SHORT: Duration = Duration::from_millis(300);
@@ -85,31 +85,23 @@ async fn a_timeout_of_tower_http_inside_cuts_the_run_off_and_stores_its_status_f
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_timeout_inside_that_is_an_error_abandons_the_key_and_the_next_attempt_is_told() {
+async fn a_timeout_inside_that_is_an_error_blocks_the_retries_of_its_key() {
     let (charges, http) = (Charges::held(), Http::new(VERSIONS[0]));
-    let held = charges.clone();
-    let handler = post(async move |attempt: Attempt| {
-        let (status, text) = held.charge().await;
-        (status, format!("{text}, rerun: {}", attempt.is_rerun()))
-    });
     let layers = ServiceBuilder::new()
         .layer(HandleErrorLayer::new(async |_: BoxError| StatusCode::GATEWAY_TIMEOUT))
         .layer(guard())
         .layer(ErrorTimeoutLayer::new(SHORT));
-    let server = serve(Router::new().route("/pay", handler).route_layer(layers)).await;
+    let server = serve(charging(&charges).route_layer(layers)).await;
     assert_eq!(seen(&http.pay(&server, "k").await), (StatusCode::GATEWAY_TIMEOUT, false));
     charges.let_go(1000);
-    let answer = until_created(&http, &server).await;
-    assert!(answer.body.ends_with(b"rerun: true"), "{answer:?}");
+    assert_eq!(http.pay(&server, "k").await.problem(), "outcome-unknown");
+    assert_eq!(charges.runs.total(), 1);
 }
 
 /// Panics in its first run.
 fn panicking(runs: &Runs) -> MethodRouter {
     let runs = runs.clone();
-    post(async move |attempt: Attempt| {
-        assert!(runs.count() > 1, "the first run panics");
-        (StatusCode::CREATED, attempt.number().to_string())
-    })
+    post(async move || assert!(runs.count() > 1, "the first run panics"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,8 +112,8 @@ async fn a_panic_that_is_caught_outside_abandons_the_key_and_one_that_is_caught_
     let app = Router::new().route("/pay", panicking(&outside)).layer(guard()).layer(CatchPanicLayer::new());
     let server = serve(app).await;
     assert_eq!(seen(&http.pay(&server, "k").await), (StatusCode::INTERNAL_SERVER_ERROR, false));
-    let retry = http.pay(&server, "k").await;
-    assert_eq!((retry.status, &retry.body[..]), (StatusCode::CREATED, &b"2"[..]), "it is told that it is attempt 2");
+    assert_eq!(http.pay(&server, "k").await.problem(), "outcome-unknown");
+    assert_eq!(outside.total(), 1);
 
     let app = Router::new().route("/pay", panicking(&inside)).layer(CatchPanicLayer::new()).layer(guard());
     let server = serve(app).await;
@@ -166,7 +158,7 @@ async fn a_body_limit_outside_leaves_the_key_free_and_one_inside_uses_it_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_authentication_inside_uses_the_key_up() {
+async fn the_401_of_an_authentication_inside_leaves_the_key_free() {
     let authenticate = from_fn(async |request: Request, next: Next| {
         if request.headers().contains_key("authorization") {
             next.run(request).await
@@ -177,9 +169,9 @@ async fn an_authentication_inside_uses_the_key_up() {
     let http = Http::new(VERSIONS[0]);
     let server = serve(charging(&Charges::free()).layer(authenticate).layer(guard())).await;
     assert_eq!(seen(&http.pay(&server, "k").await), (StatusCode::UNAUTHORIZED, false));
-    assert_eq!(seen(&http.pay(&server, "k").await), (StatusCode::UNAUTHORIZED, true));
+    assert_eq!(seen(&http.pay(&server, "k").await), (StatusCode::UNAUTHORIZED, false));
     let request = keyed(&server, "/pay", "k").header("authorization", "a").body(Full::from("{}")).unwrap();
-    assert_eq!(http.send(request).await.unwrap().problem(), "key-reused");
+    assert_eq!(seen(&http.send(request).await.unwrap()), (StatusCode::CREATED, false));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -208,7 +208,7 @@ async fn the_reset_body_of_an_upstream_is_not_stored() {
         let upstream = serve_flaky(reset, heads.clone()).await;
         let client = client(heads);
         let proxy = service_fn(move |_| client.clone().oneshot(export(upstream)));
-        let server = serve(layer().layer(proxy)).await;
+        let server = serve(layer().on_abandoned(OnAbandoned::Rerun).layer(proxy)).await;
         let http = Http::new(Version::Http1);
         let first = http.try_open(keyed(&server, "/pay", "k").body(Full::from("{}")).unwrap()).await;
         let looks_whole = match first {

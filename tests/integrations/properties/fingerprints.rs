@@ -80,7 +80,7 @@ pub(crate) fn spellings(data: &[u8], of_json: fn(&[u8]) -> Fingerprint) {
 }
 
 fn fingerprint(content_type: &str, body: &[u8]) -> Fingerprint {
-    fingerprint_by(Fingerprinter::new().canonical_json().multipart(), "/v1/charges", content_type, body)
+    fingerprint_by(Fingerprinter::new().bytes().canonical_json().multipart(), "/v1/charges", content_type, body)
 }
 
 fn of_json(body: &[u8]) -> Fingerprint {

@@ -49,13 +49,13 @@ fn agrees(body: &[u8]) {
         Some(canonical) => hash(&[head, canonical.as_bytes(), b"\x02"]),
         None => hash(&[head, body, b"\x01"]),
     };
-    assert_eq!(actual(Fingerprinter::new().canonical_json()), expected, "{text}");
+    assert_eq!(actual(Fingerprinter::new().bytes().canonical_json()), expected, "{text}");
 
     let exact = json_oracle::exact(body);
     let (tag, form) = exact.as_ref().map_or((0, body), |exact| (1, exact.as_bytes()));
     let (head, end) = (b"idk1\0\0\x04POST\x01/\0", b"\x01\x10application/json\0\x05");
     let expected = hash(&[head, &[tag], &length(form.len()), form, end]);
-    assert_eq!(actual(Fingerprinter::new().semantic()), expected, "{text}");
+    assert_eq!(actual(Fingerprinter::new()), expected, "{text}");
 }
 
 fn hash(parts: &[&[u8]]) -> Fingerprint {

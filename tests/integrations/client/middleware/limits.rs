@@ -69,12 +69,14 @@ impl reqwest_middleware::Middleware for Silence {
 
 #[tokio::test(start_paused = true)]
 async fn an_attempt_outlasts_the_wait_of_a_server_and_a_call_ends_in_the_stated_time() {
-    for (own_timeout, attempts, seconds) in [(None, 3, 135), (Some(Duration::from_secs(300)), 1, 300)] {
+    // The pauses between the attempts are random.
+    for (own_timeout, attempts, seconds) in [(None, 7, 315..=345), (Some(Duration::from_secs(400)), 1, 400..=400)] {
         let (runs, start) = (Runs::default(), Instant::now());
         let client = builder().with(ReqwestMiddleware::new()).with(Silence(runs.clone())).build();
         let request = own_timeout.into_iter().fold(client.post("http://127.0.0.1/"), |it, own| it.timeout(own));
         assert!(is_timed_out(&request.send().await.unwrap_err()));
-        assert_eq!((runs.total(), start.elapsed().as_secs()), (attempts, seconds));
+        assert_eq!(runs.total(), attempts);
+        assert!(seconds.contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
     }
 }
 

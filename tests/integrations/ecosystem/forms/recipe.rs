@@ -1,5 +1,3 @@
-use std::time::Duration;
-
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Redirect, Response};
@@ -11,12 +9,7 @@ use uuid::Uuid;
 const VISITOR: &str = "__Host-visitor";
 
 pub fn form_layer<S: Store>(store: S) -> IdempotencyLayer<S> {
-    IdempotencyLayer::new(store)
-        .strict_form("key")
-        .scope_cookie(VISITOR)
-        .lease(Duration::from_secs(180))
-        .wait(Duration::from_secs(25))
-        .response_time(Duration::from_secs(5))
+    IdempotencyLayer::new(store).strict_form("key").scope_cookie(VISITOR)
 }
 
 /// `forms` has the routes that show and receive your forms.

@@ -109,7 +109,7 @@ async fn a_code_decides_what_a_retry_gets_in_the_headers_and_in_the_trailers() {
         (Code::Internal, [Done, Done, Interrupted], [Done, Done, Interrupted]),
         (Code::DeadlineExceeded, [Done, Done, Interrupted], [Done, Done, Interrupted]),
         (Code::InvalidArgument, [Done, NothingDone, Done], [Done; 3]),
-        (Code::Unauthenticated, [Done, NothingDone, Done], [Done; 3]),
+        (Code::Unauthenticated, [NothingDone, NothingDone, Done], [Done; 3]),
     ] {
         for place in [Place::Headers, Place::Trailers, Place::EndOfStream] {
             let (alone, before, after) = tokio::join!(
