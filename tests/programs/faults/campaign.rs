@@ -204,7 +204,8 @@ impl Campaign {
         for client in clients {
             client.await.unwrap();
         }
-        let blocked = self.settle(seed).await;
+        let has_plain_crash = self.deployment.mode == Mode::Plain && faults.iter().any(|fault| fault == "Kill");
+        let blocked = self.settle(seed, has_plain_crash).await;
         let mut codes = Vec::new();
         for instance in &self.instances {
             codes.push(with(instance, Instance::terminate).await);
@@ -273,7 +274,7 @@ impl Campaign {
     }
 
     /// Asks for the answer of every key that was ever sent, and returns those that stay without.
-    async fn settle(&self, seed: u64) -> Vec<String> {
+    async fn settle(&self, seed: u64, has_plain_crash: bool) -> Vec<String> {
         let end = Instant::now() + BLOCKED;
         let keys = Arc::new(Mutex::new(self.crowd.answers.keys()));
         let mut askers = JoinSet::new();
@@ -283,7 +284,7 @@ impl Campaign {
                 let mut blocked = Vec::new();
                 loop {
                     let Some(key) = keys.lock().unwrap().pop() else { return blocked };
-                    if !client.settle(&key, end.saturating_duration_since(Instant::now())).await {
+                    if !client.settle(&key, end.saturating_duration_since(Instant::now()), has_plain_crash).await {
                         blocked.push(key);
                     }
                 }

@@ -97,14 +97,17 @@ impl Client {
         while !self.is_stopped() {
             let shared = if self.random.u8(..4) == 0 { self.crowd.recent_key(&mut self.random) } else { None };
             let key = shared.unwrap_or_else(|| self.crowd.new_key());
-            self.until_answered(&key, Self::is_stopped).await;
+            self.until_answered(&key, |client, outcome| client.is_stopped() || matches!(outcome, Outcome::Unknown))
+                .await;
             next_order(Duration::ZERO).await;
         }
     }
 
-    /// Asks for the answer of a key until it comes; `false` if it does not within `patience`.
-    pub(crate) async fn settle(&mut self, key: &str, patience: Duration) -> bool {
-        timeout(patience, self.until_answered(key, |_| false)).await.is_ok()
+    /// Asks for the answer of a key until it comes; `false` if it does not within `patience`. A final `outcome-unknown`
+    /// counts as an answer only if a plain run may have crashed.
+    pub(crate) async fn settle(&mut self, key: &str, patience: Duration, has_plain_crash: bool) -> bool {
+        let give_up = |_: &Self, outcome: &Outcome| has_plain_crash && matches!(outcome, Outcome::Unknown);
+        timeout(patience, self.until_answered(key, give_up)).await.is_ok()
     }
 
     /// Sends a charge once, to this address.
@@ -120,14 +123,14 @@ impl Client {
         self.crowd.stop.load(Ordering::Relaxed)
     }
 
-    async fn until_answered(&mut self, key: &str, give_up: impl Fn(&Self) -> bool) {
+    async fn until_answered(&mut self, key: &str, give_up: impl Fn(&Self, &Outcome) -> bool) {
         let start = Instant::now();
         let mut pause = Duration::from_millis(10);
-        while !give_up(self) {
+        loop {
             let manner = self.manner();
             let outcome = self.send(key, &manner).await;
             self.crowd.answers.note(key, &outcome);
-            if let Outcome::Created(_) = outcome {
+            if matches!(outcome, Outcome::Created(_)) || give_up(self, &outcome) {
                 return;
             }
             // Exponential, with jitter.
@@ -182,6 +185,7 @@ impl Client {
         let is_replayed = head.headers.contains_key("idempotent-replayed");
         Some(match head.status {
             StatusCode::CREATED => Outcome::Created(Created { body, is_replayed }),
+            StatusCode::CONFLICT if !head.headers.contains_key("retry-after") => Outcome::Unknown,
             StatusCode::CONFLICT | StatusCode::SERVICE_UNAVAILABLE => Outcome::Later(head.status),
             // In plain mode, the example says that the outcome is not known if the write to its ledger broke off.
             StatusCode::INTERNAL_SERVER_ERROR if String::from_utf8_lossy(&body).contains("known") => {

@@ -72,7 +72,7 @@ pub(crate) fn breaches(
         seen.keys.len(),
         faults.len(),
         ledger.values().map(Vec::len).sum::<usize>(),
-        blocked.len(),
+        seen.unknown.iter().chain(blocked).collect::<BTreeSet<_>>().len(),
         breaches.len(),
         list(faults.iter().map(|kind| (kind.clone(), 1))),
         list(statuses),
@@ -99,6 +99,8 @@ pub(crate) struct Seen {
     pub(crate) keys: BTreeMap<String, Vec<Created>>,
     /// How often each status came back; no status means that the request broke off or was given up.
     pub(crate) statuses: BTreeMap<Option<u16>, usize>,
+    /// The keys whose last final response was 409 `outcome-unknown`.
+    pub(crate) unknown: BTreeSet<String>,
     /// What no client should ever see.
     pub(crate) unexpected: Vec<String>,
 }
@@ -116,6 +118,8 @@ pub(crate) enum Outcome {
     Created(Created),
     /// An answer after which a retry is right.
     Later(StatusCode),
+    /// 409 `outcome-unknown` without `Retry-After`.
+    Unknown,
     /// No answer: the connection broke, or the client gave up.
     Broken,
 }
@@ -131,7 +135,12 @@ impl Answers {
         let status = match outcome {
             Outcome::Created(created) => {
                 seen.keys.entry(key.to_owned()).or_default().push(created.clone());
+                seen.unknown.remove(key);
                 Some(201)
+            }
+            Outcome::Unknown => {
+                seen.unknown.insert(key.to_owned());
+                Some(409)
             }
             Outcome::Later(status) => Some(status.as_u16()),
             Outcome::Broken => None,
