@@ -258,7 +258,7 @@ mod tests {
         let layer = IdempotencyLayer::new(MemoryStore::new());
         for outcome in [Some(Outcome::Interrupted), None] {
             let deny = service_fn(move |_| async move {
-                let mut response = Response::builder().status(401).body(String::new()).unwrap();
+                let mut response = Response::builder().status(403).body(String::new()).unwrap();
                 outcome.map(|outcome| response.extensions_mut().insert(outcome));
                 Ok::<_, Infallible>(response)
             });

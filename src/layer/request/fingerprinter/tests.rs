@@ -7,6 +7,10 @@ use super::*;
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
+fn by_bytes() -> Fingerprinter {
+    Fingerprinter::new().bytes()
+}
+
 fn head(method: &str, uri: &str, lines: &[(&str, &str)]) -> Parts {
     let request = Request::builder().method(method).uri(uri);
     let request = lines.iter().fold(request, |request, (name, value)| request.header(*name, *value));
@@ -38,9 +42,9 @@ fn fingerprints_stay_what_they_are() {
     let form = ("content-type", "multipart/form-data; boundary=abc");
     let custom = Fingerprinter::custom(|_, _| Fingerprint::from_bytes([7; 32])).header(header::ACCEPT);
     for (policy, line, body, expected) in [
-        (Fingerprinter::new(), JSON, json, "6e5b7332"),
-        (Fingerprinter::new().canonical_json(), JSON, json, "9c32bcf6"),
-        (Fingerprinter::new().multipart(), form, parts, "01724e0e"),
+        (by_bytes(), JSON, json, "6e5b7332"),
+        (by_bytes().canonical_json(), JSON, json, "9c32bcf6"),
+        (by_bytes().multipart(), form, parts, "01724e0e"),
         (custom, ("accept", "*/*"), "", "15a58fe7"),
     ] {
         let lines = [line, ("authorization", "Bearer x"), ("cookie", "a=1; b=2"), ("idempotency-key", "k")];
@@ -69,7 +73,7 @@ fn whatever_counts_makes_a_difference() {
         ("POST", "/pay", &[JSON, ("authorization", "")], "{}"),
         ("POST", "/pay", &[JSON], "{}"),
     ] {
-        let fingerprint = run(&Fingerprinter::new(), &head(method, uri, lines), body, false);
+        let fingerprint = run(&by_bytes(), &head(method, uri, lines), body, false);
         assert!(seen.insert(fingerprint), "{method} {uri} {lines:?} {body}");
     }
 }
@@ -88,7 +92,7 @@ fn what_may_change_between_two_tries_makes_no_difference_and_is_no_credential() 
 fn credentials_count_only_without_a_scope() {
     let custom = Fingerprinter::custom(|_, _| Fingerprint::from_bytes([7; 32]));
     let names = "authorization cookie apikey ocp-apim-subscription-key x-access-token x-session-id x-user-id";
-    for policy in [Fingerprinter::new(), custom, Fingerprinter::new().canonical_json()] {
+    for policy in [Fingerprinter::new(), custom, by_bytes(), by_bytes().canonical_json()] {
         for name in names.split(' ') {
             let heads = [&[(name, "a=x")][..], &[(name, "a=y")], &[]].map(|lines| head("POST", "/pay", lines));
             let different =
@@ -125,8 +129,8 @@ fn an_additional_header_counts_with_all_its_lines_in_order() {
 
 #[test]
 fn canonical_json_is_for_json_that_is_safe_to_compare_and_else_the_raw_bytes_decide() {
-    let plain = Fingerprinter::new();
-    let policy = Fingerprinter::new().canonical_json();
+    let plain = by_bytes();
+    let policy = by_bytes().canonical_json();
     let agree = |policy: &Fingerprinter, lines: &[(&str, &str)]| {
         scoped(policy, lines, "{\"b\":1.0,\"a\":\"\\u0041\"}")
             == scoped(policy, lines, " { \"a\" : \"A\", \"b\" : 1 } ")
@@ -142,8 +146,8 @@ fn canonical_json_is_for_json_that_is_safe_to_compare_and_else_the_raw_bytes_dec
 
 #[test]
 fn multipart_does_not_depend_on_the_boundary_and_does_on_the_rest_of_its_type() {
-    let plain = Fingerprinter::new();
-    let policy = Fingerprinter::new().multipart();
+    let plain = by_bytes();
+    let policy = by_bytes().multipart();
     let of = |policy: &Fingerprinter, content_type: &str, boundary: &str| {
         let body = format!("--{boundary}\r\nA: b\r\n\r\none\r\n--{boundary}\r\n\r\ntwo\r\n--{boundary}--\r\n");
         scoped(policy, &[("content-type", &content_type.replace('@', boundary))], &body)
@@ -174,7 +178,7 @@ fn a_function_takes_the_place_of_method_path_and_body() {
 #[test]
 fn bytes_that_move_from_one_field_to_another_make_a_difference() {
     let lines = [&[][..], &[""], &["a"], &["b"], &["ab"], &["a", "b"], &["", "a"], &["a", ""]];
-    let policy = Fingerprinter::new().header(header::ACCEPT);
+    let policy = by_bytes().header(header::ACCEPT);
     let mut seen = HashSet::new();
     for (method, uri, body) in [("A", "/", ""), ("AB", "/", ""), ("A", "/a", "b"), ("A", "/?a", ""), ("A", "/", "ab")] {
         for types in lines {
@@ -195,9 +199,9 @@ fn bytes_that_move_from_one_field_to_another_make_a_difference() {
 #[test]
 fn an_older_fingerprint_equals_a_newer_one_only_for_another_record() {
     let custom = Fingerprinter::custom(|_, _| Fingerprint::from_bytes([0; 32]));
-    let with_header = Fingerprinter::new().header(http::header::AUTHORIZATION);
+    let with_header = by_bytes().header(http::header::AUTHORIZATION);
     let [mut older, mut newer] = <[[std::collections::HashSet<_>; 2]; 2]>::default();
-    for policy in [Fingerprinter::new(), with_header, custom] {
+    for policy in [by_bytes(), with_header, custom] {
         for name in ["authorization", "cookie", "content-type", "date"] {
             for lines in [&[""][..], &["a"], &["cookie", "a"], &["authorization", "a"]] {
                 let head = lines.iter().fold(http::Request::post("/"), |head, line| head.header(name, *line));
@@ -227,7 +231,7 @@ fn a_semantic_fingerprint_recognizes_the_format_of_the_older_release_and_does_no
     let body = Bytes::from("{}");
     let semantic = Fingerprinter::new().semantic();
     let own = Fingerprint::from_bytes([1; 32]);
-    for before in [Fingerprinter::new(), Fingerprinter::new().canonical_json()] {
+    for before in [by_bytes(), by_bytes().canonical_json()] {
         let stored = Hashing::older(&before, &head, &Whole::new(&body), true);
         assert_eq!(semantic.recognize(&head, None, &body, stored, own, |plain| plain), Some(own));
         assert_eq!(semantic.recognize(&head, None, &Bytes::from("[]"), stored, own, |plain| plain), None);
@@ -240,7 +244,7 @@ fn a_run_that_has_taken_the_fingerprint_of_an_older_record_still_recognizes_each
     let body = r#"{"b": 1.0, "a": 2}"#;
     let other = r#"{"a": 3}"#;
     let semantic = Fingerprinter::new().semantic();
-    let policies = [Fingerprinter::new(), Fingerprinter::new().canonical_json(), semantic.clone()];
+    let policies = [by_bytes(), by_bytes().canonical_json(), semantic.clone()];
     for own in policies.iter().map(|policy| run(policy, &head, body, true)) {
         let recognize = |stored| semantic.recognize(&head, None, &body.into(), stored, own, |plain| plain);
         for policy in &policies {
