@@ -53,11 +53,12 @@ async fn an_unfinished_commit_of_a_join_waits_only_for_the_steps_that_started_be
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_commit_in_an_item_waits_for_an_earlier_step_except_in_plain_mode() {
+async fn a_commit_in_an_item_waits_for_an_earlier_step() {
     let charged = ("step charge; fail", "ran charge, 500");
     let retry = "item line { commit book }; step charge";
-    check(PLAIN, &[charged, (retry, "ran line, ran book, committed book, 201")]).await;
-    check(RECOMMENDED, &[charged, (retry, "ran line, book got Changed, 500")]).await;
+    for mode in [PLAIN, RECOMMENDED] {
+        check(mode, &[charged, (retry, "ran line, book got Changed, 500")]).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -75,8 +76,8 @@ async fn in_plain_mode_a_refund_does_not_block_a_commit_that_is_an_item_or_insid
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_recommended_or_a_recovery_a_commit_after_its_refund_is_only_logged() {
-    check_warnings(PLAIN, &[REFUNDED, BOOKED], &["step_left_out refund"]).await;
+async fn a_commit_after_its_refund_is_blocked_even_without_recommended() {
+    check(PLAIN, &[REFUNDED, BLOCKED]).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -52,16 +52,14 @@ async fn no_step_starts_over_a_failed_commit_that_is_found_to_have_arrived_unles
     let skips = "try { commit a { send; fail } }; skip a; arrive a; commit b; step refund";
     check(RECOMMENDED, &[(refunds, "ran a, committed a, ran b, committed b, refund got Changed, 500")]).await;
     check(RECOMMENDED, &[(skips, "ran a, committed a, ran b, committed b, ran refund, 503")]).await;
-    // Without recorded intents, only the response is withheld.
-    check(PLAIN, &[(refunds, "ran a, committed a, ran b, committed b, ran refund, 503")]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_run_reclaims_its_record_during_a_commit_but_not_after_one_has_failed() {
     let during = ("commit a { send; retry { fail }; sleep 60s }", "ran a, retry { 500 }, committed a, 201");
-    check(PLAIN, &[during, ("fail", "201")]).await;
+    check(PLAIN.with_rerun(), &[during, ("fail", "201")]).await;
     let after = "try { commit a { fail } }; retry { fail }; sleep 60s; commit a";
-    check(PLAIN, &[(after, "ran a, retry { 500 }, a got Lost, 500")]).await;
+    check(PLAIN.with_rerun(), &[(after, "ran a, retry { 500 }, a got Lost, 500")]).await;
 }
 
 #[tokio::test(start_paused = true)]

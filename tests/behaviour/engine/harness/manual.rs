@@ -83,6 +83,20 @@ impl Run {
         self.attempt.step(name, async |_| Ok(self.attempt.number())).await
     }
 
+    /// The same for an item, which may start although a step is unresolved.
+    pub(crate) async fn item(&self, name: &str) -> Result<u32, StepError<()>> {
+        self.attempt.item(name, async |_| Ok(self.attempt.number())).await
+    }
+
+    /// Calls a step whose work ends by injecting a fault, which so meets the write of its result, and not of its intent.
+    pub(crate) async fn step_then(&self, name: &str, inject: impl FnOnce()) -> Result<u32, StepError<()>> {
+        let work = async |_| {
+            inject();
+            Ok(self.attempt.number())
+        };
+        self.attempt.step(name, work).await
+    }
+
     pub(crate) async fn succeed(self) -> Ended {
         let number = self.attempt.number();
         self.end(Ok(number)).await.expect("only a recovery has no caller")

@@ -13,6 +13,7 @@
 //!
 //! `PLAIN`, `RECOMMENDED` and `RESUMABLE` configure the layer, and `RESUMABLE_IN_PLAIN` stacks two layers. No mode
 //! stores a 5xx. For a recovery, add `.with_recover()`, or `.with_recover_from()` and a decision with the name `order`.
+//! `.with_rerun()` lets a retry take over a run that has started no step.
 //!
 //! # Scripts
 //!
@@ -93,6 +94,7 @@ pub(crate) struct Mode {
     layers: Layers,
     has_recover: bool,
     has_recover_from: bool,
+    reruns: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -146,7 +148,11 @@ fn is_time_paused() -> bool {
 
 impl Mode {
     const fn of(layers: Layers) -> Self {
-        Self { layers, has_recover: false, has_recover_from: false }
+        Self { layers, has_recover: false, has_recover_from: false, reruns: false }
+    }
+
+    pub(crate) const fn with_rerun(self) -> Self {
+        Self { reruns: true, ..self }
     }
 
     pub(crate) const fn with_recover(self) -> Self {
@@ -273,6 +279,9 @@ impl Shop {
             Layers::Recommended => plain.recommended(),
             Layers::Resumable => plain.resumable(),
         };
+        if self.mode.reruns {
+            layer = layer.on_abandoned(OnAbandoned::Rerun).lease(30 * SECOND);
+        }
         if self.mode.has_recover {
             let work = work.clone();
             layer = layer.recover("orders", async move |attempt| match work(Entry::Recover, attempt).await.status() {

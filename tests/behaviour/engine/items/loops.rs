@@ -123,9 +123,8 @@ async fn a_success_may_not_omit_an_unfinished_step_of_an_item_that_an_operator_h
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_plain_mode_an_item_does_not_excuse_the_step_inside_an_omitted_decision() {
+async fn a_replayed_decision_excuses_the_step_inside_it() {
     let first = ("decide order { step charge }; item mail; fail", "ran order, ran charge, ran mail, 500");
-    check(PLAIN, &[first, ("item mail; step debit", "debit got Changed, 500")]).await;
     check(PLAIN, &[first, ("decide order; step ship", "ran ship, 201")]).await;
 }
 

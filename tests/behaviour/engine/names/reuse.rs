@@ -55,16 +55,19 @@ async fn a_step_with_the_name_of_a_failed_commit_is_recorded_as_a_call_that_may_
 
 #[tokio::test(start_paused = true)]
 async fn a_name_keeps_its_place_if_a_release_that_stores_no_places_finishes_the_step() {
-    let slow = "try { item one { step book { fail } } }; retry { step book; fail }; \
+    let slow = "try { item one { step book { fail } } }; retry { item one { step book }; fail }; \
                 store clears header steps-within; item mail; item two { step book }";
-    check(PLAIN, &[(slow, "ran one, ran book, retry { ran book, 500 }, ran mail, ran two, book got Changed, 500")])
-        .await;
+    check(
+        PLAIN,
+        &[(slow, "ran one, ran book, retry { ran one, ran book, 500 }, ran mail, ran two, book got Changed, 500")],
+    )
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_run_does_not_get_the_result_that_a_retry_has_saved_in_another_place() {
-    let slow = "try { step book { fail } }; retry { item two { step book }; fail }; item mail; step book";
-    check(PLAIN, &[(slow, "ran book, retry { ran two, ran book, 500 }, ran mail, book got Changed, 500")]).await;
+    let slow = "step a; retry { step a; item two { step book }; fail }; item mail; step book";
+    check(PLAIN, &[(slow, "ran a, retry { ran two, ran book, 500 }, ran mail, book got Changed, 500")]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -90,16 +93,4 @@ async fn a_list_with_a_duplicate_id_stops_its_loop_midway_in_every_attempt() {
         assert!(ran.await.is_err());
         assert_eq!(runs.total(), 2);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_renamed_step_does_not_run_because_it_could_not_read_the_list() {
-    let renamed = "store fails next lookup; try { step b }; item mail; step b";
-    check(PLAIN, &[("step a; fail", "ran a, 500"), (renamed, "b got Store, ran mail, b got Changed, 500")]).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_step_that_could_not_read_the_list_is_not_taken_for_a_renamed_step_later() {
-    let second = ("store fails next lookup; try { step a }; step b; fail", "a got Store, ran b, 500");
-    check(PLAIN, &[("fail", "500"), second, ("step a; step b", "ran a, 201")]).await;
 }

@@ -103,10 +103,10 @@ async fn a_retry_that_calls_every_unfinished_step_adds_nothing_to_the_record() {
 
 /// Without a start time, the CLI warns that the record may lack a step.
 #[tokio::test(start_paused = true)]
-async fn a_listed_step_has_a_start_time_only_if_the_layer_records_intents() {
-    for (mode, has_time) in [(PLAIN, false), (RECOMMENDED, true)] {
+async fn a_listed_step_has_a_start_time() {
+    for mode in [PLAIN, RECOMMENDED] {
         let shop = check(mode, &[LOST]).await;
         let entries = listing::entries(&id("k"), &shop.record().await, &[]).unwrap();
-        assert_eq!((&*entries[2].name, entries[2].began.is_some()), ("a", has_time));
+        assert_eq!((&*entries[2].name, entries[2].began.is_some()), ("a", true));
     }
 }

@@ -150,7 +150,7 @@ async fn a_run_that_has_called_nothing_leaves_its_key_free_under_refuse() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_415_after_an_interruption_can_be_corrected_only_if_the_record_is_known_to_have_no_steps() {
+async fn a_415_after_an_interruption_can_be_corrected_and_an_unreadable_record_runs_nothing() {
     for is_readable in [false, true] {
         let (store, layer) = faulty();
         let layer = layer.agentic_commerce(|_| Some("tenant".into()));
@@ -159,7 +159,8 @@ async fn a_415_after_an_interruption_can_be_corrected_only_if_the_record_is_know
             store.fail_all(Operation::Lookup, Fault::BeforeEffect);
         }
         let unsupported = async |_| Ok(Response::builder().status(415).body(Full::default()).unwrap());
-        assert_eq!(call(&layer, "k", unsupported).await.unwrap().status, 415);
-        assert_eq!(charge(&layer, "k", &Charges::free()).await.is_replay(), !is_readable);
+        assert_eq!(call(&layer, "k", unsupported).await.unwrap().status, if is_readable { 415 } else { 503 });
+        store.heal();
+        assert_eq!(charge(&layer, "k", &Charges::free()).await.text(), "charge 1");
     }
 }

@@ -33,6 +33,11 @@ fn plain() -> Layer {
     on(MemoryStore::new())
 }
 
+/// A plain layer that blocks no rerun of a layer inside it.
+fn rerunning() -> Layer {
+    plain().on_abandoned(OnAbandoned::Rerun).lease(30 * SECOND)
+}
+
 fn on(store: impl Store) -> Layer {
     IdempotencyLayer::new(Arc::new(store) as Arc<dyn Store>).scope(|_| Some("tenant".into()))
 }
@@ -81,7 +86,7 @@ fn recovering(layer: Layer, charges: &Runs) -> Layer {
 async fn a_retry_or_a_recovery_finishes_the_work_of_the_inner_layer() {
     for (number, (outer, inner)) in STACKS.into_iter().enumerate() {
         for (code, sent, retries) in [(500, 500, true), (402, 503, true), (200, 503, true), (500, 500, false)] {
-            let ((log, _guard), layer, charges) = (Log::start(), plain(), Runs::default());
+            let ((log, _guard), layer, charges) = (Log::start(), rerunning(), Runs::default());
             let app = stack(&outer(layer.clone()), inner(recovering(layer.clone(), &charges)), buy(&charges, code));
             assert_eq!(pay(&app).await, sent, "stack {number}");
             sleep(if retries { MINUTE } else { HOUR }).await;
@@ -338,7 +343,7 @@ async fn the_options_that_cannot_apply_are_logged_at_the_first_request() {
         (|layer| layer.resumable().on_abandoned(OnAbandoned::Refuse), "on_abandoned"),
         (|layer| layer.resumable().max_runs(1).run_timeout(MINUTE), "max_runs, run_timeout"),
         (|layer| layer.resumable().never_replay([SET_COOKIE, ETAG]), "never_replay"),
-        (|layer| layer.resumable().fingerprint(Fingerprinter::new().semantic()), "fingerprint"),
+        (|layer| layer.resumable().fingerprint(Fingerprinter::new().bytes()), "fingerprint"),
         (|_| plain().resumable().key_headers([ETAG]).recover_from("order", async |_, ()| ()), "recover_from"),
         (Layer::recommended, "recommended"),
         (|layer| layer.recover("orders", async |_| Ok(http::Response::default())), "recover"),
@@ -347,7 +352,7 @@ async fn the_options_that_cannot_apply_are_logged_at_the_first_request() {
         (|layer| layer.store_timeout(MINUTE), "store_timeout"),
     ];
     for (inner, options) in cases {
-        let ((log, _guard), layer) = (Log::start(), plain());
+        let ((log, _guard), layer) = (Log::start(), rerunning());
         let app = stack(&layer, inner(layer.clone()), post(async || StatusCode::CREATED));
         for key in ["a", "b"] {
             assert_eq!(request(&app, "/", Some(key)).await, 201);

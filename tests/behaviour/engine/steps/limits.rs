@@ -97,21 +97,3 @@ async fn the_results_of_a_run_may_have_a_mebibyte_together_and_so_may_an_operato
     assert!(once.settle_step(&id, "charge", &kibibytes(1024)).await.unwrap_err().is_rejected());
     assert_eq!(once.settle_step(&id, "charge", &kibibytes(1000)).await.unwrap(), Settled::Done);
 }
-
-/// This is L19 of docs/guarantees.md.
-#[tokio::test(start_paused = true)]
-async fn in_plain_mode_a_call_that_could_not_read_the_earlier_steps_does_not_count_towards_max_steps() {
-    let store = Arc::new(Faulty::new(MemoryStore::new()));
-    let once = Once::new(Arc::clone(&store)).max_steps(1);
-    once.key("jobs", "k").run(async |_| Err::<(), _>(())).await.unwrap_err();
-    store.fail_next(Operation::Lookup, Fault::BeforeEffect);
-    let work = async |attempt: Attempt| {
-        let mut results = Vec::new();
-        for name in ["a", "b", "a", "c"] {
-            results.push(attempt.step(name, async |_| Ok::<_, ()>(())).await);
-        }
-        assert!(matches!(results[..], [Err(StepError::Store(_)), Ok(()), Ok(()), Err(StepError::TooMany(1))]));
-        Ok::<_, ()>(())
-    };
-    assert_eq!(once.key("jobs", "k").run(work).await.unwrap(), Ran::Now(()));
-}

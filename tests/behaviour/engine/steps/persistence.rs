@@ -55,11 +55,11 @@ async fn a_step_list_that_the_store_always_rejects_fails_the_step_but_costs_a_sl
 }
 
 #[tokio::test(start_paused = true)]
-async fn steps_that_finish_together_share_one_write() {
+async fn steps_that_start_and_finish_together_share_their_two_writes() {
     let store = shared();
     let run = Run::start(&instance(&store)).await;
     assert!(join_all(["a", "b", "c"].map(|name| run.step(name))).await.iter().all(Result::is_ok));
-    assert_eq!(store.calls(Operation::Renew), 1);
+    assert_eq!(store.calls(Operation::Renew), 2);
 }
 
 #[tokio::test(start_paused = true)]

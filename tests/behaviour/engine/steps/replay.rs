@@ -168,15 +168,17 @@ async fn a_step_is_written_again_until_the_store_is_back_and_reported_if_it_take
     let charge = |outages: usize| {
         let (own, store) = (gateway.clone(), Arc::clone(&store));
         work(&once, async move |attempt| {
-            for _ in 0..outages {
-                store.fail_next(Operation::Renew, Fault::BeforeEffect);
-            }
-            let charge = attempt.step("charge", async |key| own.charge(key).await).await?;
+            let charge = async |key| {
+                for _ in 0..outages {
+                    store.fail_next(Operation::Renew, Fault::BeforeEffect);
+                }
+                own.charge(key).await
+            };
+            let charge = attempt.step("charge", charge).await?;
             if attempt.number() < 3 { Err(StepError::Failed("interrupted")) } else { Ok(charge) }
         })
     };
-    store.fail_all(Operation::Renew, Fault::BeforeEffect);
-    assert!(matches!(why(charge(0).await), StepError::Store(_)));
+    assert!(matches!(why(charge(1000).await), StepError::Store(_)));
     store.heal();
     assert!(matches!(why(charge(3).await), StepError::Failed("interrupted")));
     assert_eq!((charge(0).await.unwrap(), gateway.charges()), (2, 2));

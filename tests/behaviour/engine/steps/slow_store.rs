@@ -126,8 +126,8 @@ async fn no_step_starts_after_the_lease_has_ended() {
 
 #[tokio::test(start_paused = true)]
 async fn no_result_is_returned_that_a_write_which_has_timed_out_could_still_erase() {
-    let timed_out = "store hangs on next renew; join { step b { sleep 6s }; step a }";
-    let failed = "store fails next renew; join { step b { sleep 6s }; step a }";
+    let timed_out = "join { step b { sleep 7s }; step a { sleep 1s; store hangs on next renew } }";
+    let failed = "join { step b { sleep 7s }; step a { sleep 1s; store fails next renew } }";
     check(PLAIN, &[(timed_out, "ran b, ran a, a got Store, b got Store, 500")]).await;
     check(PLAIN, &[(failed, "ran b, ran a, 201")]).await;
 }

@@ -26,6 +26,7 @@ fn respond(status: u16, outcome: Option<Outcome>) -> Handled {
 fn marking(store: &Arc<MemoryStore>) -> (Connection, IdempotencyLayer<Arc<dyn Store>>) {
     let own = Arc::new(Faulty::new(Arc::clone(store)));
     let layer = IdempotencyLayer::new(Arc::clone(&own) as Arc<dyn Store>).lease(LEASE).without_search();
+    let layer = layer.on_abandoned(OnAbandoned::Rerun);
     (own, layer.recover("orders", async |_| Err("no scan calls it".into())))
 }
 

@@ -20,15 +20,18 @@ fn encrypting(store: &Shared, numbers: &[u8]) -> Once {
 async fn a_step_that_finishes_while_a_retry_has_the_key_is_saved_beside_the_steps_of_that_retry() {
     let store = shared();
     let slow = Run::start(&instance(&store)).await;
-    let retry = Run::take_over(&store, &instance(&store)).await;
-    retry.step("label").await.unwrap();
-    assert!(matches!(slow.step("charge").await, Err(StepError::Lost)));
-    retry.fail().await;
+    let mut retry = None;
+    let charge = async |_| {
+        retry.insert(Run::take_over(&store, &instance(&store)).await).item("label").await.unwrap();
+        Ok::<u32, ()>(1)
+    };
+    assert!(matches!(slow.attempt.step("charge", charge).await, Err(StepError::Lost)));
+    retry.unwrap().fail().await;
     slow.fail().await;
 
     let next = Run::start(&instance(&store)).await;
     assert_eq!(next.step("charge").await.unwrap(), 1);
-    assert_eq!(next.step("label").await.unwrap(), 2);
+    assert_eq!(next.item("label").await.unwrap(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -67,8 +70,7 @@ async fn a_run_whose_write_of_steps_may_still_arrive_does_not_reclaim_its_record
         for is_renewed in [false, true] {
             let store = shared();
             let slow = Run::start(&instance(&store)).await;
-            store.fail_all(Operation::Renew, fault);
-            let _ = slow.step("charge").await;
+            let _ = slow.step_then("charge", || store.fail_all(Operation::Renew, fault)).await;
             store.heal();
             if is_repeated {
                 slow.step("charge").await.unwrap();
@@ -90,8 +92,7 @@ async fn a_run_whose_write_of_steps_may_still_arrive_does_not_reclaim_its_record
 async fn a_run_whose_write_of_steps_once_timed_out_still_reclaims_its_record_to_store_its_result() {
     let store = shared();
     let slow = Run::start(&instance(&store)).await;
-    store.fail_next(Operation::Renew, Fault::HangBefore);
-    slow.step("charge").await.unwrap_err();
+    slow.step_then("charge", || store.fail_next(Operation::Renew, Fault::HangBefore)).await.unwrap_err();
     slow.step("charge").await.unwrap();
     Run::take_over(&store, &instance(&store)).await.fail().await;
 
@@ -110,7 +111,7 @@ async fn a_reclaim_that_arrives_between_the_read_and_the_write_of_the_steps_eras
     let charge = async |_| {
         let retry = Run::take_over(&store, &instance(&store)).await;
         retry.step("reserve").await.unwrap();
-        retry.step("label").await.unwrap();
+        retry.item("label").await.unwrap();
         retry.fail().await;
         let other = store.lookup(&id("k")).await.unwrap().unwrap().token;
         let reclaim = Claim::new(own.token, own.fingerprint, support::calls::LONG).replacing(other);
@@ -125,7 +126,7 @@ async fn a_reclaim_that_arrives_between_the_read_and_the_write_of_the_steps_eras
 
     let next = Run::start(&instance(&store)).await;
     assert_eq!(next.step("charge").await.unwrap(), 1);
-    assert_eq!(next.step("label").await.unwrap(), 4);
+    assert_eq!(next.item("label").await.unwrap(), 4);
 }
 
 #[tokio::test(start_paused = true)]
@@ -270,7 +271,7 @@ async fn by_default_a_call_waits_only_for_the_run_of_another_instance() {
     let store = shared();
     let once = instance(&store);
     let _running = Run::start(&once).await;
-    for (once, wait) in [(once, Duration::ZERO), (instance(&store), 60 * SECOND)] {
+    for (once, wait) in [(once, Duration::ZERO), (instance(&store), 181 * SECOND)] {
         let start = Instant::now();
         let ended = once.key("tenant", "k").run(by_hand().0).await;
         assert!(matches!(ended, Err(OnceError::Refused(Rejection::InFlight))));

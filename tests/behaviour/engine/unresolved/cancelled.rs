@@ -29,7 +29,11 @@ async fn an_error_after_a_dropped_step_is_an_interruption_unless_the_handler_say
         let handler = move |request: Request<_>| {
             let attempt = request.extensions().get::<Attempt>().unwrap().clone();
             async move {
-                assert!(attempt.step("pay", |_| pending::<Result<(), ()>>()).now_or_never().is_none());
+                let charges = Charges::held();
+                tokio::select! {
+                    paid = attempt.step("pay", |_| charges.charge().map(|_| Ok::<_, ()>(()))) => panic!("{paid:?}"),
+                    () = charges.runs.reach(1) => {}
+                }
                 let head = Response::builder().status(status);
                 Ok(if is_done { head.extension(Outcome::Done) } else { head }.body(Full::default()).unwrap())
             }

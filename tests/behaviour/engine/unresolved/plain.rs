@@ -204,13 +204,13 @@ async fn a_step_that_has_failed_in_a_join_is_not_taken_for_optional() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retry_that_comes_after_the_gateway_has_forgotten_the_key_is_logged() {
-    for (hours, warnings) in [(22, 0), (24, 1)] {
+async fn a_retry_that_comes_after_the_gateway_has_forgotten_the_key_repeats_no_step() {
+    for (hours, status, errors) in [(22, 200, 0), (24, 500, 1)] {
         let ((log, _guard), layer) = (Log::start(), interrupted(false, LOST).await);
         advance(hours * HOUR).await;
         let comes_back = async |attempt: Attempt| attempt.step("charge", async |_| OK).await.map_err(failed);
-        assert_eq!(send(&layer, comes_back).await, [200]);
-        assert_eq!(log.events("old_step_repeated", &["WARN", "step=\"charge\""]).len(), warnings);
+        assert_eq!(send(&layer, comes_back).await, [status]);
+        assert_eq!(log.events("step_too_old", &["step=\"charge\""]).len(), errors);
     }
 }
 

@@ -80,7 +80,12 @@ async fn a_step_is_logged_only_if_the_work_may_have_overlooked_its_side_effect()
     let first_card_pays = ("item amex; item visa { fail }", "ran amex, ran visa, 500");
     check_warnings(RESUMABLE, &[second_card_pays, ("item visa", "ran visa, 201")], &["step_left_out amex"]).await;
     check_warnings(RESUMABLE, &[first_card_pays, ("item visa", "ran visa, 201")], &[]).await;
-    check_warnings(PLAIN, &[("step a; fail", "ran a, 500"), ("item b", "ran b, 201")], &["step_left_out a"]).await;
+    check_warnings(
+        PLAIN,
+        &[("step a; fail", "ran a, 500"), ("item b", "ran b, 201")],
+        &["step_overtaken a", "step_left_out a"],
+    )
+    .await;
     check_warnings(PLAIN, &[("item a; fail", "ran a, 500"), ("item b", "ran b, 201")], &[]).await;
 
     let ignored = ("try { step a { return unserializable } }; step refund", "ran a, a got BadResult, ran refund, 503");
