@@ -17,6 +17,7 @@ use super::{
     limits::Limit,
     network::pause,
     operator::{Action, Command, Listed, Operator, Service},
+    reruns::Reason,
     setup::Setup,
     shop_ledger::HOUR,
 };
@@ -55,12 +56,15 @@ impl Aftermath {
 #[async_trait]
 impl Service for Aftermath {
     fn scans(&self) -> bool {
-        self.setup.keeps_debts()
+        self.setup.scans()
     }
 
     fn blocks_retries(&self, id: &RecordId) -> bool {
-        // An outer layer and a nested `Once` have the default.
-        !matches!(self.setup.policy, OnAbandoned::Rerun) && *id == self.setup.id()
+        // A record that the default blocks expires by itself, so it matters only while its client waits.
+        let blocks_client = self.setup.runs_at_most_once() && self.has_client;
+        let has_policy = !matches!(self.setup.policy, None | Some(OnAbandoned::Rerun));
+        // An outer layer and a nested `Once` rerun.
+        (blocks_client || has_policy) && *id == self.setup.id()
     }
 
     async fn will_run(&self, key: &Listed) -> bool {
@@ -127,12 +131,11 @@ impl Service for Aftermath {
     fn note(&mut self, command: &Command) {
         let mut ledger = self.ledger.lock();
         ledger.is_resumed = true;
+        ledger.reruns.allow(Some(Reason::Operator));
         match &command.action {
             Action::SettleStep(step, _) => drop(ledger.calls.stored.insert(step.clone())),
             Action::RetractStep(step) => {
-                // Without a scan, a record also shows a failed commit as an unfinished step.
-                let is_commit = ledger.given_up.contains(step) && !self.scans();
-                ledger.calls.is_overtaken |= is_commit || ledger.calls.writing.contains(step);
+                ledger.calls.is_overtaken |= ledger.calls.writing.contains(step);
                 ledger.calls.retract(step);
             }
             Action::Resume => {}

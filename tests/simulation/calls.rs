@@ -38,8 +38,6 @@ pub(crate) struct RunCalls {
     pub(super) attempt: u32,
     /// Whether it may repeat the steps of others without consent, as the function of `recover` may.
     pub(super) needs_no_consent: bool,
-    /// How many calls the store has failed before any work of this run had begun.
-    pub(super) failed_reads: usize,
     /// The calls that have no result, and were not skipped.
     open: BTreeSet<String>,
     skipped: BTreeSet<String>,

@@ -25,6 +25,7 @@ use super::{
     limits::Limit,
     network::{OTHER_KEY, pause},
     recovery::{RECOVER_AFTER, fulfil, recover},
+    reruns::Reason,
     setup::{Front, LOCKED, MEANT, Protocol, Setup},
     world::{LARGE_RESPONSE, LARGE_TRANSACTION, World},
 };
@@ -77,9 +78,15 @@ impl Instance {
             Protocol::Grpc => layer.grpc(),
         };
         let (lease, store_timeout) = world.limits();
-        let policy = if let OnAbandoned::Ask(_) = setup.policy { ask(world.ledger()) } else { setup.policy.clone() };
-        layer = layer.lease(lease).store_timeout(store_timeout).on_abandoned(policy);
-        let outer = IdempotencyLayer::new(world.store()).lease(lease).store_timeout(store_timeout);
+        layer = match &setup.policy {
+            None => layer,
+            Some(OnAbandoned::Ask(_)) => layer.on_abandoned(ask(world.ledger())),
+            Some(policy) => layer.on_abandoned(policy.clone()),
+        };
+        layer = layer.lease(lease).store_timeout(store_timeout);
+        // With its default, the outer layer would block the retries that the inner one expects.
+        let outer = IdempotencyLayer::new(world.store()).on_abandoned(OnAbandoned::Rerun).without_purge();
+        let outer = outer.lease(lease).store_timeout(store_timeout);
         let mut once = Once::from(layer.clone());
         let (own_setup, own_world) = (Arc::clone(&setup), Arc::clone(&world));
         let function = move |attempt| recover(Arc::clone(&own_setup), Arc::clone(&own_world), attempt);
@@ -261,11 +268,8 @@ impl Instance {
                         return Ok(setup.respond(run.number, result));
                     }
                     Ok(()) => head,
-                    // Without the mark, this set-up takes a 503 after the start of a step for an interruption.
-                    Err(Failure::NothingDone) if setup.front == Front::RecommendedLayer => {
-                        head.status(503).extension(Outcome::NothingDone)
-                    }
-                    Err(Failure::NothingDone) => head.status(503),
+                    // Without the mark, a 503 after the start of a step is an interruption.
+                    Err(Failure::NothingDone) => head.status(503).extension(Outcome::NothingDone),
                     Err(Failure::Interrupted) => head.status(504).extension(Outcome::Interrupted),
                     Err(Failure::Declined) => head.status(410),
                     Err(Failure::DeclinedAndDone) => head.status(402).extension(Outcome::Done),
@@ -279,7 +283,10 @@ impl Instance {
                     Err(Failure::Ours) => head.status(setup.catch_all),
                     Err(failure @ (Failure::Error | Failure::Panic)) => return Err(failure),
                 };
-                Ok(head.body(Body::from(setup.body(run.number))).unwrap())
+                let response = head.body(Body::from(setup.body(run.number))).unwrap();
+                let stated = response.extensions().get().copied();
+                world.ledger().lock().reruns.allow(Reason::of_response(response.status().as_u16(), stated, frees_key));
+                Ok(response)
             }
         };
         let service = layer.layer(service_fn(move |request: Request<_>| {

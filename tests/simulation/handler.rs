@@ -329,8 +329,8 @@ impl Run {
         self.has_bare_effect.store(true, SeqCst);
         let (world, (lease, store_timeout)) = (Arc::clone(&self.world), self.world.limits());
         let once = if has_transaction { Once::transactional(world.store()) } else { Once::new(world.store()) };
-        let once =
-            if self.ledger.lock().is_resumable { once.resumable().without_search().without_purge() } else { once };
+        let once = once.without_purge();
+        let once = if self.ledger.lock().is_resumable { once.resumable().without_search() } else { once };
         let (name, key) = (format!("Once {key}"), format!("{}/{key}", self.attempt.key().as_str()));
         self.ledger.lock().call_begins(self.number, &name, true);
         let ran = once.lease(lease).store_timeout(store_timeout).key("nested", key).run(async move |attempt| {

@@ -33,6 +33,7 @@ use super::{
     program::Shape,
     recovery::{RECOVER_AFTER, Recovery},
     report::{Report, deadline, seeds},
+    reruns::{Reruns, SAVED_STEP},
     setup::Setup,
     shop_ledger::HOUR,
     transactions::{RECEIPT_TROUBLES, RUN_TROUBLES},
@@ -50,14 +51,15 @@ async fn history(seed: u64, is_resumable: bool) -> (Arc<Setup>, Ledger) {
     let mut setup = Setup::generate(seed, Shape { has_clock: true, writes_last: false, is_resumable });
     setup.waits = rng.bool();
     setup.policy = match rng.u8(..5) {
-        0 => OnAbandoned::Refuse,
+        0 => Some(OnAbandoned::Refuse),
         // Each instance puts a callback in its place that tells the ledger.
-        1 => OnAbandoned::ask(async |_| Verdict::Rerun),
-        _ => OnAbandoned::Rerun,
+        1 => Some(OnAbandoned::ask(async |_| Verdict::Rerun)),
+        2 => Some(OnAbandoned::Rerun),
+        _ => None,
     };
     let is_sale = setup.program.sale().is_some();
     if is_sale && !is_resumable {
-        setup.policy = OnAbandoned::Rerun;
+        setup.policy = setup.policy.filter(|policy| matches!(policy, OnAbandoned::Rerun));
     }
     setup.has_outer_layer = is_resumable && rng.u8(..4) == 0;
     let recovery = [Recovery::Finish, Recovery::Undo].get(rng.usize(..if is_sale { 4 } else { 6 })).copied();
@@ -66,8 +68,9 @@ async fn history(seed: u64, is_resumable: bool) -> (Arc<Setup>, Ledger) {
     setup.payload_bytes = setup.capacity.longest_list.map_or(0, |longest| longest / 2);
     let setup = setup.recovering(recovery);
     let (setup, ledger, store) = (Arc::new(setup), Ledger::new(seed), Arc::new(MemoryStore::new()));
-    ledger.lock().refuses_reruns = matches!(setup.policy, OnAbandoned::Refuse);
-    ledger.lock().calls.consents = matches!(setup.policy, OnAbandoned::Ask(_)).then(BTreeSet::new);
+    ledger.lock().refuses_reruns = matches!(setup.policy, Some(OnAbandoned::Refuse));
+    ledger.lock().reruns = Reruns::of(&setup);
+    ledger.lock().calls.consents = matches!(setup.policy, Some(OnAbandoned::Ask(_))).then(BTreeSet::new);
     ledger.lock().is_resumable = is_resumable;
     ledger.lock().capacity = setup.capacity;
     ledger.lock().payload_bytes = setup.payload_bytes;
@@ -195,7 +198,8 @@ pub(super) fn on_paused_time<F: Future>(seed: u64, history: F) -> F::Output {
 
 #[test]
 fn generated_handlers_keep_every_promise_under_faults() {
-    let troubles = RUN_TROUBLES.map(|trouble| trouble.in_run()).into_iter().chain(["Undo".to_owned()]);
+    let troubles =
+        RUN_TROUBLES.map(|trouble| trouble.in_run()).into_iter().chain(["Undo", SAVED_STEP].map(str::to_owned));
     judge(100_000, false, troubles.collect());
 }
 

@@ -20,8 +20,8 @@ use super::{histories::on_paused_time, ledger::Ledger, limits::Limit, network::L
 
 const PROMISE: &str = "shortly after the store is back, a live process holds no key without an active run";
 
-/// What "shortly" means. The pause before a repeated write doubles, so within a lease of 1,200 ms it ends by then.
-const GRACE: Duration = Duration::from_millis(650);
+/// What "shortly" means, as a share of the lease. The pause before a repeated write doubles, so it ends by then.
+const GRACE: f64 = 650.0 / 1200.0;
 
 /// What one process has done with the leases of all records.
 #[derive(Debug, Clone, Default)]
@@ -144,7 +144,8 @@ impl LeaseWrite {
         let Some(record) = store.lookup(&self.id).await.unwrap() else { return };
         let entries = self.link.leases.lock();
         let troubles = entries.troubled_until.get(&self.id).copied();
-        let due = troubles.into_iter().fold(self.link.cut_until().max(self.sent), Instant::max) + GRACE;
+        let due =
+            troubles.into_iter().fold(self.link.cut_until().max(self.sent), Instant::max) + self.term.mul_f64(GRACE);
         if record.token != self.token || !matches!(record.state, State::InFlight { .. }) || Instant::now() < due {
             return;
         }

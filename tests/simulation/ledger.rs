@@ -15,6 +15,7 @@ use super::{
     client::Answer,
     handler::Failure,
     limits::Limit,
+    reruns::Reruns,
     setup::{Front, Setup},
     shop_ledger::ShopLedger,
     warnings::Alarm,
@@ -35,6 +36,7 @@ pub(crate) struct Entries {
     /// Whether the faults have stopped.
     pub(crate) is_healed: bool,
     pub(super) refuses_reruns: bool,
+    pub(super) reruns: Reruns,
     /// The limits that are in force.
     pub(super) capacity: Capacity,
     pub(crate) payload_bytes: usize,
@@ -240,6 +242,7 @@ impl Entries {
         self.note(format!("run {run} begins as attempt {attempt} of the key {key}"));
         (self.runs[run].calls.attempt, self.runs[run].calls.needs_no_consent) = (attempt, is_nested);
         if !is_nested {
+            self.handler_is_entered();
             self.check_free_key(attempt);
             self.require(!(self.has_effect && self.refuses_reruns) || self.is_resumed, "Refuse never reruns");
             self.require(!(self.has_effect && attempt == 1), "a second run is always told");
@@ -273,10 +276,9 @@ impl Entries {
             self.calls.retracted.insert(name.to_owned());
         }
         self.runs[run].met.insert(name.to_owned());
-        let RunEntry { met, calls, is_nested, .. } = &self.runs[run];
+        let RunEntry { met, is_nested, .. } = &self.runs[run];
         let excess = self.capacity.max_steps.filter(|_| !is_nested).map_or(0, |most| met.len().saturating_sub(most));
-        let is_uncounted = !self.is_resumable && calls.attempt > 1 && excess <= calls.failed_reads;
-        self.require_unless(excess == 0, "no step starts beyond max_steps", &[(Limit::UncountedStep, is_uncounted)]);
+        self.require(excess == 0, "no step starts beyond max_steps");
         self.require(!self.finished.contains_key(name), "a finished step never runs again");
     }
 
@@ -301,7 +303,7 @@ impl Entries {
             } else {
                 self.judge_response(run);
                 // In plain mode, the result of a `Once` does not show that it is a refusal.
-                let is_seen = setup.keeps_debts() && (self.is_resumable || setup.front != Front::Once);
+                let is_seen = self.is_resumable || setup.front != Front::Once;
                 self.shop.was_refused |= !is_success && is_seen && self.runs[run].has_step;
             }
         }
@@ -325,7 +327,7 @@ impl Entries {
         let Some(run) = self.runs.get(first_run).filter(|_| !self.is_resumable) else { return };
         let stores_errors = setup.front != Front::Once;
         let has_left_out = |earlier: &RunEntry| !earlier.is_nested && !earlier.met.is_subset(&run.met);
-        let has_debt = setup.keeps_debts() && self.runs[..first_run].iter().any(has_left_out);
+        let has_debt = self.runs[..first_run].iter().any(has_left_out);
         let is_due = match run.ending {
             Some(Ok(_)) => run.transaction == Fate::Sound,
             Some(Err(Failure::DeclinedAndDone)) => stores_errors && run.transaction == Fate::Sound,
@@ -397,7 +399,7 @@ impl Entries {
         ];
         let has_finished = last != Answer::TryAgain || setup.program.has_mistake;
         self.require_unless(has_finished, "once faults stop, every key finishes", &limits);
-        let is_refused = self.refuses_reruns || self.calls.consents.is_some();
+        let is_refused = self.refuses_reruns || self.calls.consents.is_some() || setup.runs_at_most_once();
         let is_touched = if self.is_resumable { self.is_touched() } else { self.has_effect || self.may_be_unknown };
         let has_reason = is_refused && is_touched;
         self.require(last != Answer::OutcomeUnknown || has_reason, "a key waits for an operator only with a reason");

@@ -18,7 +18,6 @@ pub(crate) enum Limit {
     SuccessOverStep = 9,
     StatedOverStep = 10,
     ItemOvertakes = 11,
-    LateRepeat = 12,
     RecoveryChoosesAnew = 13,
     CommitAfterReaction = 14,
     /// The operator has to settle the whole key.
@@ -29,12 +28,10 @@ pub(crate) enum Limit {
     ResultTooLarge = 17,
     /// A live process has not ended its lease, mostly because it does not know of that lease.
     LeaseRunsOut = 18,
-    /// A call has failed before the earlier steps were read, so it has not counted towards `max_steps`.
-    UncountedStep = 19,
 }
 
 impl Limit {
-    const ALL: [Self; 19] = [
+    const ALL: [Self; 17] = [
         Self::UnsavedResponse,
         Self::FailureWithinStep,
         Self::StepTooOld,
@@ -46,14 +43,12 @@ impl Limit {
         Self::SuccessOverStep,
         Self::StatedOverStep,
         Self::ItemOvertakes,
-        Self::LateRepeat,
         Self::RecoveryChoosesAnew,
         Self::CommitAfterReaction,
         Self::RetractionTooLate,
         Self::StoreErrorIgnored,
         Self::ResultTooLarge,
         Self::LeaseRunsOut,
-        Self::UncountedStep,
     ];
 }
 

@@ -106,7 +106,7 @@ impl Listed {
 impl Operator {
     pub(super) fn new(ledger: &Ledger, store: &Arc<MemoryStore>) -> Self {
         let store = Link::reliable(ledger.clone(), Arc::clone(store));
-        Self { ledger: ledger.clone(), cli: Once::new(store.clone()), store, tries: BTreeMap::new() }
+        Self { ledger: ledger.clone(), cli: Once::new(store.clone()).without_purge(), store, tries: BTreeMap::new() }
     }
 
     pub(super) async fn list(&self) -> Vec<Listed> {

@@ -22,8 +22,7 @@ use super::{
 const SEED: &str = "TOWER_IDEMPOTENCY_SEED";
 
 /// What happens only to handlers that are not resumable.
-const NEVER_RESUMABLE: [&str; 3] =
-    ["a one-time code is used twice", "the gateway refuses other parameters", "the gateway forgets a key"];
+const NEVER_RESUMABLE: [&str; 2] = ["a one-time code is used twice", "the gateway refuses other parameters"];
 
 #[derive(Debug, Default)]
 pub(crate) struct Report {
@@ -60,8 +59,7 @@ impl Report {
             self.half_done += usize::from(entries.shop.is_half_done);
         }
         let has_occurred = NEVER_RESUMABLE.iter().any(|event| entries.occurred.contains(*event));
-        entries
-            .require(!(self.is_resumable && has_occurred), "resumable work repeats a call only in time and unchanged");
+        entries.require(!(self.is_resumable && has_occurred), "resumable work repeats a call only unchanged");
         drop(entries);
         self.add_history(seed, setup, ledger);
     }

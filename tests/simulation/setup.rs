@@ -27,7 +27,8 @@ pub(crate) struct Setup {
     pub(crate) key: String,
     pub(crate) front: Front,
     pub(super) waits: bool,
-    pub(super) policy: OnAbandoned,
+    /// `None` stands for the default.
+    pub(super) policy: Option<OnAbandoned>,
     pub(crate) recovery: Option<Recovery>,
     /// The status that the application's error type gives to a failure of the engine.
     pub(super) catch_all: u16,
@@ -63,7 +64,7 @@ impl Setup {
             key: format!("k{seed}"),
             front: [Front::Layer, Front::RecommendedLayer, Front::Once][rng.usize(..3)],
             waits: false,
-            policy: OnAbandoned::Rerun,
+            policy: Some(OnAbandoned::Rerun),
             recovery: None,
             catch_all: if rng.bool() { 500 } else { 410 },
             program: Arc::new(Program::generate(&mut rng, shape)),
@@ -128,9 +129,15 @@ impl Setup {
         head.body(Body::new(body.with_trailers(async { Some(Ok(trailers)) }))).unwrap()
     }
 
-    /// Returns whether a begun step is a debt.
-    pub(super) fn keeps_debts(&self) -> bool {
+    /// Returns whether the service runs the recovery scan.
+    pub(super) fn scans(&self) -> bool {
         self.is_recommended() || self.recovery.is_some()
+    }
+
+    /// Returns whether this is a plain layer with the default policy.
+    pub(super) fn runs_at_most_once(&self) -> bool {
+        let Program { has_transaction, is_resumable, .. } = *self.program;
+        self.policy.is_none() && self.front != Front::Once && !has_transaction && !is_resumable
     }
 
     /// Returns whether a shop has to say itself that its 500 is an interruption.

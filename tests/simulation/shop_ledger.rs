@@ -20,8 +20,10 @@ pub(super) const MEMORY: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(super) const LOST: u64 = 15;
 
+const FORGOTTEN: &str = "the gateway forgets a key";
+
 /// What every test has to see happen to sales.
-pub(super) const EVENTS: [&str; 14] = [
+pub(super) const EVENTS: [&str; 13] = [
     "the stock changes",
     "the price changes",
     "the wallet changes",
@@ -31,7 +33,6 @@ pub(super) const EVENTS: [&str; 14] = [
     "the gateway loses a reply",
     "the gateway repeats its 500",
     "the gateway refuses other parameters",
-    "the gateway forgets a key",
     "the client gives up",
     "the client orders again",
     "a sale is refunded",
@@ -68,8 +69,7 @@ pub(crate) struct ShopLedger {
     pub(crate) was_refused: bool,
     /// The steps that warnings of the engine have named, although a response was stored or a step began.
     pub(super) warned_of: BTreeSet<String>,
-    /// Whether one has said that a step is too old, or that one has overtaken another.
-    pub(super) has_old_step: bool,
+    /// Whether one has said that a step has overtaken another.
     pub(super) has_overtaken: bool,
     /// Whether the key is still partially completed before the operator comes.
     pub(super) is_half_done: bool,
@@ -138,6 +138,7 @@ impl Ledger {
     pub(super) fn call_gateway(&self, key: String, request: Request, luck: u64) -> Reply {
         let mut entries = self.lock();
         let (what, reply) = entries.shop.call(key, request, luck);
+        entries.require(what != FORGOTTEN, "no step is repeated after the gateway has forgotten its key");
         entries.has_effect |= !entries.shop.charges.is_empty();
         drop(entries);
         self.note(format!("{request:?}: {what}, {reply:?}"));
@@ -182,7 +183,7 @@ impl ShopLedger {
         self.has_stored_error |= reply.is_err();
         match self.keys.insert(key, Kept { since: now, request, reply, done }) {
             _ if luck > 8 => ("the gateway loses a reply", Err(())),
-            Some(_) => ("the gateway forgets a key", reply),
+            Some(_) => (FORGOTTEN, reply),
             None => ("the gateway acts", reply),
         }
     }
@@ -229,19 +230,11 @@ impl Entries {
         // A retry may debit the wallet behind our back, before its response is stored and logged.
         let is_still_open = sale.is_ambiguous() && sale.has_wallet && is_half_done && !setup.program.is_resumable;
         let not_yet_logged = (Limit::SuccessOverStep, is_still_open && payments == 2);
-        let [over_step, _, late_repeat, anew, item] = limits;
-        self.require_unless(
-            payments <= 1,
-            "a customer never pays twice",
-            &[over_step, late_repeat, anew, item, not_yet_logged],
-        );
+        let [over_step, _, anew, item] = limits;
+        self.require_unless(payments <= 1, "a customer never pays twice", &[over_step, anew, item, not_yet_logged]);
         self.require(bookings.len() <= 1, "an order is booked once");
         let is_bare = (over_step.0, over_step.1 && sale.booking == Booking::Bare);
-        self.require_unless(
-            uses.iter().all(|uses| *uses <= 1),
-            "a charge is booked or refunded once",
-            &[is_bare, late_repeat],
-        );
+        self.require_unless(uses.iter().all(|uses| *uses <= 1), "a charge is booked or refunded once", &[is_bare]);
         let is_accounted_for = is_half_done || !uses.contains(&0);
         self.require_unless(is_accounted_for, "each charge is booked, refunded or listed as half done", &limits);
         self.require(!shop.was_sold || bookings.len() == 1, "a client who is told of a success has a booking");
@@ -268,20 +261,17 @@ impl Entries {
 
     /// Returns the limits under which a charge can be left over, and whether each applies. None does without its
     /// warning.
-    fn limits_of_plain_mode(&self, setup: &Setup) -> [(Limit, bool); 5] {
+    fn limits_of_plain_mode(&self, setup: &Setup) -> [(Limit, bool); 4] {
         let sale = setup.program.sale().unwrap();
         let is_payment = |step: &String| ["charge", "pay", "refund", "book"].contains(&step.trim_start_matches("new "));
         let is_logged = !self.is_resumable && self.shop.warned_of.iter().any(is_payment);
         let is_stated = self.settled.map(|run| &self.runs[run]).is_some_and(|run| {
             run.ending == Some(Err(Failure::DeclinedAndDone)) && (!run.is_recovery || setup.front == Front::Once)
         });
-        // A warning is not repeated within a minute, so it may name another old step of this key.
-        let is_late_repeat = self.shop.is_late() && setup.recovery.is_none() && self.shop.has_old_step;
         let chooses_anew = self.has_recovery && sale.has_wallet && sale.order != Order::Decided;
         [
             (Limit::SuccessOverStep, is_logged && sale.is_ambiguous()),
             (Limit::StatedOverStep, is_logged && is_stated),
-            (Limit::LateRepeat, !self.is_resumable && is_late_repeat),
             (Limit::RecoveryChoosesAnew, is_logged && chooses_anew),
             (Limit::ItemOvertakes, !self.is_resumable && self.shop.has_overtaken && sale.charge == Charge::Item),
         ]

@@ -66,12 +66,9 @@ impl Subscriber for Listener {
                 ledger.alarms.extend(key_hashes.split(' ').map(|hash| Alarm::Key(hash.to_owned())));
             }
             // These say "Check this key".
-            "step_left_out" | "stored_over_unresolved_step" | "step_overtaken" | "old_step_repeated"
-                if key_hashes.contains(&own_hash) =>
-            {
+            "step_left_out" | "stored_over_unresolved_step" | "step_overtaken" if key_hashes.contains(&own_hash) => {
                 ledger.shop.warned_of.insert(step.clone());
                 ledger.shop.has_overtaken |= code == "step_overtaken";
-                ledger.shop.has_old_step |= code == "old_step_repeated";
             }
             _ => return,
         }

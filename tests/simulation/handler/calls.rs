@@ -227,8 +227,6 @@ impl Run {
             Err(StepError::Failed(failure)) => Err(failure),
             Err(error) => {
                 ledger.note_exceeded_limit(&error);
-                let run = &mut ledger.runs[self.number];
-                run.calls.failed_reads += usize::from(matches!(error, StepError::Store(_)) && run.met.is_empty());
                 // It would commit beside the refund or the other payment that has replaced it.
                 let is_replaced =
                     matches!(&error, StepError::Changed(why) if why.contains("commit") && why.contains("skip_step"));

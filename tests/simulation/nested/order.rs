@@ -12,8 +12,8 @@ use http::{Request, Response};
 use tokio::time::Instant;
 use tower::{Layer, ServiceExt, service_fn};
 use tower_idempotency::{
-    Attempt, IdempotencyKey, IdempotencyLayer, MemoryStore, Once, OnceFuture, Outcome, Ran, Settled, StepError,
-    store::RecordId,
+    Attempt, IdempotencyKey, IdempotencyLayer, MemoryStore, OnAbandoned, Once, OnceFuture, Outcome, Ran, Settled,
+    StepError, store::RecordId,
 };
 
 use super::plan::{Plan, Start};
@@ -76,7 +76,8 @@ impl Process {
         let work = Work { plan, link: link.clone(), effects: Arc::clone(effects), payouts: Once::from(new()) };
         // The booking service never forgets a key.
         let layer = new().recommended().repeat_steps_for(10_000 * HOUR).scope(|_| Some(SCOPE.into()));
-        let mut layer = if plan.is_resumable { layer.resumable() } else { layer };
+        // A nested key is no step, so only this policy lets plain work continue after a crash.
+        let mut layer = if plan.is_resumable { layer.resumable() } else { layer.on_abandoned(OnAbandoned::Rerun) };
         let mut once = plan.is_once.then(|| Once::from(layer.clone()));
         let own = work.clone();
         let finish = move |attempt, batch| own.recover(attempt, batch);

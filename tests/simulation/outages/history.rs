@@ -20,12 +20,11 @@ use tower_idempotency::{
 use super::{
     gateway::{Gateway, Health},
     order::{KEY, Paid, Process, SCOPE},
-    plan::{Mode, Plan, Policy},
+    plan::{Plan, Policy},
 };
 use crate::{
     histories::on_paused_time,
     ledger::Ledger,
-    limits::Limit,
     network::{Link, pause},
     operator::{Action, Command, Listed, Operator, Service},
     shop_ledger::{HOUR, MEMORY, booking},
@@ -114,7 +113,7 @@ impl Outage {
         let mut episodes = 0..self.rng.u8(1..=3);
         while self.has_missed || episodes.next().is_some() {
             let time = self.episode();
-            // Without a scan, a record lasts for the retention, and nothing notices an old step.
+            // Without a scan, a record lasts only for the retention.
             if !self.plan.scans() && self.start.elapsed() + time > 20 * HOUR {
                 break;
             }
@@ -251,20 +250,14 @@ impl Outage {
     }
 
     fn judge(&self) {
-        let (mut bookings, mut gateway) = (self.bookings(), self.gateway());
+        let (mut bookings, gateway) = (self.bookings(), self.gateway());
         let (mut ledger, mut paid) = (self.ledger.lock(), self.stored.clone().unwrap_or_default().0);
         ledger.note(format!("stored: {:?}, booked: {bookings:?}, {:?}", self.stored, gateway.charges));
-        let is_warned = self.plan.mode != Mode::Resumable && !self.plan.has_recovery && ledger.shop.has_old_step;
-        let late_repeat = [(Limit::LateRepeat, is_warned)];
         let charges_of = |line| gateway.charges.iter().filter(|charge| charge.line == line).count();
         let is_paid_once = (0..self.plan.lines).all(|line| charges_of(line) <= 1);
-        ledger.require_unless(is_paid_once, "nobody pays or is paid twice", &late_repeat);
+        ledger.require(is_paid_once, "nobody pays or is paid twice");
         let is_refunded_once = gateway.charges.iter().all(|charge| charge.refunds <= 1);
-        ledger.require_unless(is_refunded_once, "a charge is refunded at most once", &late_repeat);
-        // That warning says "Check this key".
-        for charge in gateway.standing().into_iter().filter(|charge| is_warned && !paid.contains(charge)) {
-            gateway.charges[charge].refunds += 1;
-        }
+        ledger.require(is_refunded_once, "a charge is refunded at most once");
         let standing = gateway.standing();
         paid.sort_unstable();
         bookings.sort_unstable();
@@ -291,8 +284,7 @@ impl Service for Outage {
         // The key of a payout waits for that of its order.
         let order = self.store.lookup(&id()).await.unwrap().map(|record| record.state);
         let is_recovered = self.plan.has_recovery && order.is_some() && (key.id != id() || key.is_half_done());
-        // Without a scan, the record does not show which step has begun.
-        self.plan.scans() && !matches!(order, Some(State::Completed(_))) && (self.has_client || is_recovered)
+        !matches!(order, Some(State::Completed(_))) && (self.has_client || is_recovered)
     }
 
     fn look_up(&mut self, step: &Entry) -> Option<Value> {

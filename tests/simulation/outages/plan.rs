@@ -93,7 +93,7 @@ impl Plan {
         }
     }
 
-    /// Returns whether the service records the intent of its steps, and runs the recovery scan.
+    /// Returns whether the service runs the recovery scan.
     pub(super) fn scans(&self) -> bool {
         self.mode != Mode::Plain || self.has_recovery
     }

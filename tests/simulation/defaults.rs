@@ -1,0 +1,276 @@
+//! Clients retry one key at `IdempotencyLayer::new`, with its default lease and timeouts, while its runs fail in every
+//! way. The handler's side effect is outside of any step, so each entry counts.
+//!
+//! `TOWER_IDEMPOTENCY_SEED=0..10000 scripts/test --test simulation defaults::` runs more histories.
+
+use std::{
+    fmt,
+    future::pending,
+    io,
+    panic::resume_unwind,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use axum::body::Body;
+use fastrand::Rng;
+use futures_util::{StreamExt, stream};
+use http::{Request, Response, header::RETRY_AFTER};
+use http_body_util::BodyExt;
+use tokio::time::{advance, timeout};
+use tower::{Layer, ServiceExt, service_fn};
+use tower_idempotency::{
+    Attempt, IdempotencyKey, IdempotencyLayer, MemoryStore, OnAbandoned, Outcome, Settled, Store, store::RecordId,
+};
+
+use super::{
+    histories::{for_each_seed, on_paused_time},
+    ledger::Ledger,
+    network::{Link, pause},
+    reruns::{AT_MOST_ONCE, COMMIT, Reason, SAVED_STEP},
+    shop_ledger::HOUR,
+    world::World,
+};
+
+const KEY: &str = "order";
+
+const TEMPORARY: &str = "a client gets outcome-unknown with Retry-After";
+const FINAL: &str = "a client gets outcome-unknown without Retry-After";
+const LATE_REPLAY: &str = "a replay follows outcome-unknown";
+
+const ENDINGS: [Ending; 12] = [
+    Ending::Status(201),
+    Ending::Status(500),
+    Ending::Status(401),
+    Ending::Status(429),
+    Ending::Status(503),
+    Ending::Interrupted,
+    Ending::Crash,
+    Ending::Panic,
+    Ending::ServiceError,
+    Ending::Hang,
+    Ending::BrokenBody { is_streamed: false },
+    Ending::BrokenBody { is_streamed: true },
+];
+
+#[derive(Debug, Clone, Copy)]
+struct Plan {
+    call: Option<Call>,
+    has_scope: bool,
+    /// Without `run_timeout`, a run that hangs ends with its process.
+    has_run_timeout: bool,
+    /// Whether this is the control, which the oracle judges as if it had the default.
+    asks_for_reruns: bool,
+}
+
+/// What a handler does after its side effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Call {
+    Decision,
+    Step,
+    Commit,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Ending {
+    Status(u16),
+    Interrupted,
+    Crash,
+    Panic,
+    ServiceError,
+    Hang,
+    BrokenBody { is_streamed: bool },
+}
+
+#[derive(Clone)]
+struct Process {
+    plan: Plan,
+    link: Link,
+    layer: IdempotencyLayer<Link>,
+}
+
+#[test]
+fn a_plain_request_enters_its_handler_again_only_for_a_reason() {
+    let report = for_each_seed(1_000, 50_000, |seed, report| {
+        let (plan, ledger) = on_paused_time(seed, history(seed, false));
+        report.lock().unwrap().add_history(seed, &plan, &ledger);
+    });
+    let reasons = [Reason::ReleasingStatus, Reason::Interrupted, Reason::Operator, Reason::Expiry].map(Reason::event);
+    let events = [SAVED_STEP, COMMIT, TEMPORARY, FINAL, LATE_REPLAY].map(str::to_owned);
+    report.require(reasons.into_iter().chain(events).chain(ENDINGS.map(|ending| format!("{ending:?}"))));
+}
+
+#[test]
+fn the_oracle_notices_a_layer_that_reruns_in_half_of_all_histories() {
+    let (histories, noticed) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    for_each_seed(300, 3_000, |seed, _| {
+        let (_, ledger) = on_paused_time(seed, history(seed, true));
+        histories.fetch_add(1, Relaxed);
+        noticed.fetch_add(usize::from(ledger.lock().broken == Some(AT_MOST_ONCE)), Relaxed);
+    });
+    let (histories, noticed) = (histories.into_inner(), noticed.into_inner());
+    println!("the oracle has noticed a rerun in {noticed} of {histories} histories");
+    assert!(2 * noticed >= histories);
+}
+
+async fn history(seed: u64, asks_for_reruns: bool) -> (Plan, Ledger) {
+    let mut rng = Rng::with_seed(seed).fork();
+    let call = [Call::Decision, Call::Step, Call::Commit].get(rng.usize(..8)).copied();
+    // The simulated database keeps receipts only for keys with a scope.
+    let has_scope = rng.bool() || call == Some(Call::Commit);
+    let plan = Plan { call, has_scope, has_run_timeout: rng.u8(..4) == 0, asks_for_reruns };
+    let (ledger, store) = (Ledger::new(seed), Arc::new(MemoryStore::new()));
+    let id = RecordId::new(if has_scope { "shop" } else { "" }.into(), IdempotencyKey::new(KEY).unwrap());
+    ledger.lock().reruns.id = Some(id.clone());
+    let start = |number| Process::start(plan, Link::new(number, ledger.clone(), Arc::clone(&store)));
+    let mut processes = [start(0), start(1)];
+
+    for _ in 0..rng.u8(3..10) {
+        let number = rng.usize(..2);
+        if processes[number].link.is_dead() {
+            processes[number] = start(number);
+        }
+        let patience = Duration::from_millis(rng.choice([100, 3_000, 60_000, 60_000]).unwrap());
+        tokio::spawn(timeout(patience, processes[number].clone().call()));
+        // The end of the lease and the end of the doubt lie between these.
+        pause(rng.choice([50, 1_000, 10_000, 40_000, 100_000, 200_000]).unwrap()).await;
+        if rng.u8(..20) == 0 {
+            let cli = IdempotencyLayer::new(Link::reliable(ledger.clone(), Arc::clone(&store)));
+            let settled = if rng.bool() { cli.resume(&id).await } else { cli.release(&id).await };
+            ledger.note(format!("the operator resumes or releases the key: {settled:?}"));
+            ledger.lock().reruns.allow(matches!(settled, Ok(Settled::Done)).then_some(Reason::Operator));
+        }
+    }
+
+    ledger.note("the faults stop, and both processes are replaced".to_owned());
+    ledger.lock().is_healed = true;
+    processes.iter().for_each(|process| process.link.kill());
+    pause(200_000).await;
+    let is_final = start(0).call().await;
+    ledger.lock().require(is_final, "four leases after the end of its lease, a key has a final response");
+
+    advance(25 * HOUR).await;
+    let has_expired = store.lookup(&id).await.unwrap().is_none();
+    ledger.lock().require(has_expired, "a record expires by itself, even if it blocks its retries");
+    if rng.u8(..10) == 0 {
+        ledger.lock().receipts.clear();
+        ledger.lock().reruns.allow(Some(Reason::Expiry));
+        start(0).call().await;
+    }
+    (plan, ledger)
+}
+
+impl Process {
+    fn start(plan: Plan, link: Link) -> Self {
+        let mut layer = IdempotencyLayer::new(link.clone());
+        if plan.has_scope {
+            layer = layer.scope(|_| Some("shop".into()));
+        }
+        if plan.has_run_timeout {
+            layer = layer.run_timeout(Duration::from_secs(20));
+        }
+        if plan.asks_for_reruns {
+            layer = layer.on_abandoned(OnAbandoned::Rerun).lease(Duration::from_secs(30));
+        }
+        Self { plan, link, layer }
+    }
+
+    /// Sends the request, and returns whether its response is final.
+    async fn call(self) -> bool {
+        let (ledger, layer) = (self.link.ledger.clone(), self.layer.clone());
+        let handle =
+            move |request: Request<_>| self.clone().handle(request.extensions().get::<Attempt>().unwrap().clone());
+        let request = Request::post("/").header("idempotency-key", KEY).body(Body::empty()).unwrap();
+        let Ok(response) = layer.layer(service_fn(handle)).oneshot(request).await else { return false };
+        let (head, body) = response.into_parts();
+        let Ok(body) = body.collect().await else { return false };
+        let is_blocked = String::from_utf8_lossy(&body.to_bytes()).contains("outcome-unknown");
+        let is_retryable = head.headers.contains_key(RETRY_AFTER);
+        ledger.note(format!("a client gets {}, blocked: {is_blocked}, retryable: {is_retryable}", head.status));
+        if is_blocked {
+            ledger.occurs(if is_retryable { TEMPORARY } else { FINAL });
+        }
+        if head.headers.contains_key("idempotent-replayed") && ledger.lock().occurred.contains(TEMPORARY) {
+            ledger.occurs(LATE_REPLAY);
+        }
+        !is_retryable
+    }
+
+    async fn handle(self, attempt: Attempt) -> Result<Response<Body>, &'static str> {
+        let Self { plan, link, .. } = self;
+        let ledger = &link.ledger;
+        link.hazard().await;
+        ledger.note(format!("the handler is entered as attempt {}", attempt.number()));
+        ledger.lock().handler_is_entered();
+        if ledger.roll("failover", 8) == 7 {
+            link.cut_off(Duration::from_secs(20 + ledger.roll("failover", 150)));
+        }
+        link.work().await;
+        let has_failed = match plan.call {
+            Some(call) if ledger.roll("call", 4) < 3 => !make(call, &attempt, &link).await,
+            _ => false,
+        };
+        let luck = ledger.roll("ending", ENDINGS.len() as u64) as usize;
+        let ending = if has_failed && luck == 0 { Ending::Status(500) } else { ENDINGS[luck] };
+        link.hazard().await;
+        ledger.note(format!("attempt {} ends with {ending:?}", attempt.number()));
+        ledger.occurs(format!("{ending:?}"));
+        let respond = |status, stated: Option<Outcome>, body| {
+            ledger.lock().reruns.allow(Reason::of_response(status, stated, false));
+            let head = stated.into_iter().fold(Response::builder(), |head, outcome| head.extension(outcome));
+            Ok(head.status(status).body(body).unwrap())
+        };
+        match ending {
+            Ending::Status(status) => respond(status, None, Body::from("a response")),
+            Ending::Interrupted => respond(504, Some(Outcome::Interrupted), Body::empty()),
+            Ending::BrokenBody { is_streamed } => respond(201, None, broken_body(if is_streamed { 4000 } else { 10 })),
+            Ending::ServiceError => Err("the service fails"),
+            // Unlike `panic!`, this prints nothing.
+            Ending::Panic => resume_unwind(Box::new(())),
+            Ending::Crash => {
+                link.kill();
+                pending().await
+            }
+            Ending::Hang => pending().await,
+        }
+    }
+}
+
+/// Returns whether the call has succeeded.
+async fn make(call: Call, attempt: &Attempt, link: &Link) -> bool {
+    let work = async || {
+        link.work().await;
+        link.hazard().await;
+        if link.ledger.roll("work", 4) == 3 { Err(()) } else { Ok(()) }
+    };
+    let result = match call {
+        Call::Decision => attempt.decide("price", work).await,
+        Call::Step => attempt.step("charge", |_| work()).await,
+        Call::Commit => {
+            let commit = attempt.commit_once("book", |receipt| async move {
+                work().await?;
+                link.commit(0, "book", &|| receipt.statement(&())).await.then_some(()).ok_or(())
+            });
+            commit.await
+        }
+    };
+    link.ledger.note(format!("{call:?} returns {result:?}"));
+    result.is_ok()
+}
+
+/// Returns a body that fails after two parts, with this pause before each.
+fn broken_body(milliseconds: u64) -> Body {
+    Body::from_stream(stream::iter(0..3).then(move |part| async move {
+        pause(milliseconds).await;
+        if part < 2 { Ok("a part") } else { Err(io::Error::other("broken")) }
+    }))
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{self:?}")
+    }
+}
