@@ -87,7 +87,7 @@ async fn no_key_scope_or_body_is_ever_told() {
 
 #[tokio::test(start_paused = true)]
 async fn the_first_mismatch_of_a_fingerprint_of_bytes_logs_the_usual_causes() {
-    let bytes = tower_idempotency::Fingerprinter::new();
+    let bytes = tower_idempotency::Fingerprinter::new().bytes();
     for (fingerprint, warnings) in [(bytes.clone(), 1), (bytes.semantic(), 0)] {
         let (log, _guard) = Log::start();
         let layer = IdempotencyLayer::new(MemoryStore::new()).fingerprint(fingerprint);
@@ -96,7 +96,12 @@ async fn the_first_mismatch_of_a_fingerprint_of_bytes_logs_the_usual_causes() {
             let charge = service_fn(async |_| Ok::<_, Infallible>(Response::new(Full::from("charged"))));
             layer.layer(charge).oneshot(request.unwrap()).await.unwrap();
         }
-        assert_eq!(log.events("key_reused", &["WARN", "%20", "charset", "semantic"]).len(), warnings, "{}", log.text());
+        assert_eq!(
+            log.events("key_reused", &["WARN", "%20", "charset", "`Fingerprinter::bytes`"]).len(),
+            warnings,
+            "{}",
+            log.text()
+        );
     }
 }
 
@@ -146,7 +151,8 @@ async fn a_run_that_lost_its_key_is_counted_when_it_ends_with_a_response_or_with
 #[tokio::test(start_paused = true)]
 async fn a_takeover_is_counted_and_told_with_its_attempt() {
     let ((log, _guard), exporter) = (Log::start(), Exporter::start());
-    let (charges, layer) = (Charges::free(), IdempotencyLayer::new(MemoryStore::new()));
+    let (charges, layer) =
+        (Charges::free(), IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Rerun));
     assert_eq!(exporter.value("idempotency_takeovers_total"), 0);
 
     interrupt(&layer, "k").await;
@@ -293,7 +299,8 @@ fn a_run_that_ends_with_its_runtime_is_interrupted_and_leaves_the_gauge() {
 
 /// Charges, retries, fails and retries, while whoever looks on panics.
 async fn charge_while_observers_panic() {
-    let (charges, layer) = (Charges::free(), IdempotencyLayer::new(MemoryStore::new()));
+    let (charges, layer) =
+        (Charges::free(), IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Rerun));
     twice(|| charge(&layer, "a", &charges)).await;
 
     let panicking = call(&layer, "b", async |_| panic!("the handler panics, as the test asks for"));

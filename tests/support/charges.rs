@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::{
     Router,
+    body::to_bytes,
     extract::{Request, State},
     middleware::{Next, from_fn_with_state},
     response::Response,
@@ -11,6 +12,7 @@ use axum::{
 };
 use http::StatusCode;
 use tokio::{sync::Semaphore, task::JoinHandle};
+use tower::ServiceExt;
 use tower_idempotency::{IdempotencyKey, IdempotencyLayer, Scope, Store, store::RecordId};
 
 use crate::sockets::{Answer, Runs};
@@ -79,6 +81,18 @@ impl Running {
 pub fn pay<S: Store>(charges: &Charges, layer: &IdempotencyLayer<S>) -> Router {
     let charges = charges.clone();
     Router::new().route("/pay", post(async move || charges.charge().await)).layer(layer.clone())
+}
+
+/// Posts to `/pay` with the key `k` and these further headers, without a socket.
+pub fn post_to(app: &Router, lines: &[(&str, &str)], body: &str) -> impl Future<Output = Answer> + Send + use<> {
+    let request = http::Request::post("/pay").header("idempotency-key", "k");
+    let request = lines.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    let response = app.clone().oneshot(request.body(body.to_owned()).unwrap());
+    async {
+        let (head, body) = response.await.unwrap().into_parts();
+        let body = to_bytes(body, usize::MAX).await.unwrap();
+        Answer { status: head.status, headers: head.headers, body, trailers: None }
+    }
 }
 
 /// The record of a key where no scope is set.

@@ -14,6 +14,8 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
+use crate::charges::Charges;
+
 /// How long the retry rules tell a client to keep retrying.
 const DEADLINE: Duration = Duration::from_secs(300);
 
@@ -57,6 +59,34 @@ pub async fn survives_failover_and_crash<S: AsyncFn() -> u16>(start: impl AsyncF
     retries
 }
 
+/// Asserts that a failover runs nothing twice even if it outlasts the lease, and that the retries end in a replay.
+pub async fn replays_after_any_failover<S: AsyncFn() -> u16>(start: impl AsyncFn(Link, Work) -> S) {
+    for outage in [60, 120, 200] {
+        let (work, _) = lose_store(&start, Some(outage * SECOND)).await;
+        assert_eq!(work.0.load(SeqCst), 1, "the runs in an outage of {outage} s");
+    }
+}
+
+/// Makes the calls of an instance fail until its link is healed.
+pub fn disconnect<S>(link: &Faulty<S>) {
+    for operation in [Operation::Claim, Operation::Renew, Operation::Complete, Operation::Release, Operation::Lookup] {
+        link.fail_all(operation, Fault::BeforeEffect);
+    }
+}
+
+/// Starts work on an instance of its own, and disconnects that instance for good as soon as the work has begun a charge.
+/// The store cannot tell that from a crash. This function also works in real time.
+pub async fn crash<S: Clone, F>(store: &S, start: impl FnOnce(Arc<Faulty<S>>, Charges) -> F)
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    let link = Arc::new(Faulty::new(store.clone()));
+    let charges = Charges::held();
+    tokio::spawn(start(Arc::clone(&link), charges.clone()));
+    charges.runs.reach(1).await;
+    disconnect(&link);
+}
+
 /// Disconnects the owner from the store during its run, and retries at the other instance. Without the length of an
 /// outage, the owner never reconnects, as after a crash.
 async fn lose_store<S: AsyncFn() -> u16>(
@@ -70,9 +100,7 @@ async fn lose_store<S: AsyncFn() -> u16>(
     let other = start(Arc::new(Faulty::new(store)), work.clone()).await;
 
     timeout(SECOND, owner()).await.expect_err("the client disconnects during the run");
-    for operation in [Operation::Claim, Operation::Renew, Operation::Complete, Operation::Release, Operation::Lookup] {
-        link.fail_all(operation, Fault::BeforeEffect);
-    }
+    disconnect(&link);
     if let Some(outage) = outage {
         sleep(outage).await;
         // The retry reaches the store before the owner does.

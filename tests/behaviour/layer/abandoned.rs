@@ -10,9 +10,9 @@ use support::{
 use tower_idempotency::store::{Record, RecordId, StoreError};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_panic_goes_on_unchanged_and_an_immediate_retry_runs_as_attempt_2() {
+async fn a_panic_goes_on_unchanged_and_with_rerun_an_immediate_retry_runs_as_attempt_2() {
     for http in Http::each() {
-        let (runs, layer) = (Runs::default(), IdempotencyLayer::new(fresh_store()));
+        let (runs, layer) = (Runs::default(), IdempotencyLayer::new(fresh_store()).on_abandoned(OnAbandoned::Rerun));
         let server = serve_interrupted(&runs, &layer).await;
 
         assert_eq!(http.pay(&server, "k").await.status, StatusCode::INTERNAL_SERVER_ERROR);
@@ -27,9 +27,9 @@ async fn a_panic_goes_on_unchanged_and_an_immediate_retry_runs_as_attempt_2() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_error_goes_on_unchanged_and_an_immediate_retry_runs_as_attempt_2() {
+async fn an_error_goes_on_unchanged_and_with_rerun_an_immediate_retry_runs_as_attempt_2() {
     for http in Http::each() {
-        let layer = IdempotencyLayer::new(fresh_store());
+        let layer = IdempotencyLayer::new(fresh_store()).on_abandoned(OnAbandoned::Rerun);
         let server = serve(layer.layer(service_fn(async |request: Request<Body<Incoming>>| {
             match request.extensions().get::<Attempt>().unwrap().number() {
                 1 => Err("the gateway is gone"),
@@ -186,7 +186,7 @@ async fn a_function_of_the_application_that_panics_leaves_the_key_as_far_as_the_
     for (after_the_run, runs, attempt) in [(false, 1, "1"), (true, 2, "2")] {
         let (charges, asked) = (Charges::free(), Runs::default());
         let opinion = move || assert!(asked.count() > 1, "no opinion");
-        let layer = IdempotencyLayer::new(fresh_store());
+        let layer = IdempotencyLayer::new(fresh_store()).on_abandoned(OnAbandoned::Rerun);
         let layer = if after_the_run {
             layer.outcome(move |_| {
                 opinion();
@@ -229,7 +229,7 @@ impl Hooks for NeverTakenOver {
 #[tokio::test]
 async fn a_store_that_never_lets_a_record_be_taken_over_is_given_up_after_a_while() {
     let (charges, store) = (Charges::free(), Arc::new(Hooked(NeverTakenOver::default())));
-    let layer = IdempotencyLayer::new(Arc::clone(&store));
+    let layer = IdempotencyLayer::new(Arc::clone(&store)).on_abandoned(OnAbandoned::Rerun);
     assert_eq!(charge(&layer, "k", &charges).await.problem(), "store-unavailable");
     assert_eq!(charges.runs.total(), 0);
     assert!((2..200).contains(&store.claims.total()), "{} claims", store.claims.total());

@@ -136,6 +136,7 @@ async fn of_the_waiters_for_a_request_that_executed_nothing_or_panicked_one_runs
     for http in Http::each() {
         for (panics, status, expected) in [(false, 503, "charge 2, attempt 1"), (true, 500, "charge 2, attempt 2")] {
             let (charges, (store, layer)) = (Charges::held(), watched());
+            let layer = layer.on_abandoned(OnAbandoned::Rerun);
             let charged = charges.clone();
             let handler = post(async move |attempt: Attempt| {
                 let (_, text) = charged.charge().await;

@@ -134,7 +134,7 @@ async fn a_response_found_for_an_abandoned_key_is_framed_by_its_body() {
     let found = OnAbandoned::ask(async |_| {
         Verdict::Respond(Response::builder().header("content-length", "20").body("abcdef".into()).unwrap())
     });
-    let layer = IdempotencyLayer::new(fresh_store()).on_abandoned(found);
+    let layer = IdempotencyLayer::new(fresh_store()).scope(|_| Some("shop".into())).on_abandoned(found);
     interrupt(&layer, "k").await;
     let server = serve(pay(&Charges::free(), &layer)).await;
     // With the body of the request that was interrupted.

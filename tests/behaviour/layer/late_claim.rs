@@ -68,7 +68,7 @@ async fn a_claim_that_returns_in_time_is_not_renewed_before_the_handler_runs() {
 async fn a_claim_that_returns_after_another_one_took_it_over_runs_nothing() {
     for is_answered in [false, true] {
         let (charges, store) = (Charges::held(), Watched::new());
-        let [here, there] = two(&store);
+        let [here, there] = two(&store).map(|layer| layer.on_abandoned(OnAbandoned::Rerun));
         let (late, answer) = claim_late(&store, &here, &charges).await;
         sleep(2 * LEASE).await;
         let owner = charges.begin(charge(&there, "k", &charges)).await;

@@ -36,9 +36,9 @@ impl Late {
         late
     }
 
-    /// Another instance on the same store.
+    /// Another instance on the same store, which takes over a key whose lease has ended.
     fn other(&self) -> IdempotencyLayer<Fresh> {
-        IdempotencyLayer::new(self.store.clone())
+        IdempotencyLayer::new(self.store.clone()).on_abandoned(OnAbandoned::Rerun)
     }
 
     async fn record(&self) -> Record {
@@ -134,7 +134,8 @@ async fn a_late_run_keeps_its_response_when_the_run_that_took_over_is_interrupte
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_run_that_did_nothing_does_not_free_a_key_whose_retry_was_interrupted() {
     let (store, charges) = (fresh_store(), Charges::held());
-    let layer = || IdempotencyLayer::new(store.clone()).lease(Duration::from_millis(600));
+    let layer =
+        || IdempotencyLayer::new(store.clone()).on_abandoned(OnAbandoned::Rerun).lease(Duration::from_millis(600));
     let late = tokio::spawn(charge_and_end(&layer(), &charges, Ok(busy())));
     charges.runs.reach(1).await;
     let token = store.lookup(&record("k")).await.unwrap().unwrap().token;

@@ -80,7 +80,7 @@ fn decoded(answer: &Answer) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn compression_outside_or_inside_codes_once() {
+async fn compression_outside_codes_once_and_inside_not_at_all() {
     use tower_http::compression::CompressionLayer;
 
     for http in Http::each() {
@@ -98,8 +98,11 @@ async fn compression_outside_or_inside_codes_once() {
                     assert_eq!(answer.is_replay(), nr == 1);
                     assert_eq!(decoded(&answer), text.as_bytes());
                     let coded = answer.headers.contains_key("content-encoding");
-                    let expected = if is_outside { coding } else { codings[0] };
-                    assert_eq!(coded, expected == "gzip", "outside: {is_outside}, {codings:?}, answer {nr}");
+                    assert_eq!(
+                        coded,
+                        is_outside && coding == "gzip",
+                        "outside: {is_outside}, {codings:?}, answer {nr}"
+                    );
                 }
             }
         }

@@ -140,9 +140,9 @@ async fn die_in_the_middle(layer: &IdempotencyLayer<impl Store>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crash_blocks_the_key_for_its_lease_and_then_a_retry_runs_as_attempt_2() {
+async fn with_rerun_a_crash_blocks_the_key_for_its_lease_and_then_a_retry_runs_as_attempt_2() {
     let (store, runs, http) = (fresh_store(), Runs::default(), Http::new(Version::Http1));
-    let layer = || IdempotencyLayer::new(store.clone()).lease(SHORT);
+    let layer = || IdempotencyLayer::new(store.clone()).lease(SHORT).on_abandoned(OnAbandoned::Rerun);
     let start = Instant::now();
     die_in_the_middle(&layer()).await;
 
@@ -158,7 +158,7 @@ async fn a_crash_blocks_the_key_for_its_lease_and_then_a_retry_runs_as_attempt_2
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retry_that_waits_longer_than_the_lease_of_a_dead_instance_gets_its_response_and_never_409() {
     let (store, runs, http) = (fresh_store(), Runs::default(), Http::new(Version::Http1));
-    let layer = || IdempotencyLayer::new(store.clone()).lease(SHORT).wait(PATIENCE);
+    let layer = || IdempotencyLayer::new(store.clone()).lease(SHORT).on_abandoned(OnAbandoned::Rerun).wait(PATIENCE);
     die_in_the_middle(&layer()).await;
 
     let server = serve(Router::new().route("/pay", tell_attempt(&runs)).layer(layer())).await;

@@ -120,7 +120,7 @@ async fn a_response_that_waits_for_the_store_keeps_no_turn_of_a_run() {
 #[tokio::test(start_paused = true)]
 async fn a_takeover_that_failed_keeps_no_turn_while_its_key_waits_for_the_store() {
     let (charges, (store, layer)) = (Charges::free(), faulty());
-    let layer = layer.max_runs(1);
+    let layer = layer.max_runs(1).on_abandoned(OnAbandoned::Rerun);
     interrupt(&layer, "k").await;
     // The claim finds the abandoned key, and the takeover fails.
     store.fail_next(Operation::Claim, Fault::DelayBefore(Duration::ZERO));

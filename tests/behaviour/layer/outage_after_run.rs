@@ -92,6 +92,7 @@ async fn a_response_is_stored_though_the_store_forgot_that_its_request_ran_and_w
 #[tokio::test]
 async fn a_retry_is_told_of_a_run_that_failed_though_the_store_forgot_that_it_ran() {
     let (charges, (store, layer)) = (Charges::free(), hasty());
+    let layer = layer.on_abandoned(OnAbandoned::Rerun);
     let failing = call(&layer, "k", move |_| {
         let store = Arc::clone(&store);
         async move {
@@ -137,6 +138,7 @@ async fn a_key_that_cannot_be_released_is_released_when_the_store_is_back() {
 #[tokio::test]
 async fn a_failed_handler_blocks_its_key_for_the_lease_at_most_if_the_store_is_down_too() {
     let (charges, (store, layer)) = (Charges::free(), hasty());
+    let layer = layer.on_abandoned(OnAbandoned::Rerun);
     store.fail_all(Operation::Renew, Fault::HangBefore);
     interrupt(&layer, "k").await;
     assert_eq!(retry(|| charge(&layer, "k", &charges)).await.headers["x-attempt"], "2");

@@ -75,7 +75,10 @@ async fn an_interrupted_run_ends_its_lease_when_the_store_is_back() {
 #[tokio::test]
 async fn a_request_that_fails_in_an_outage_can_be_retried_on_each_store_without_waiting_for_its_lease() {
     let store = Arc::new(Faulty::new(fresh_store()));
-    let layer = IdempotencyLayer::new(Arc::clone(&store)).lease(20 * PATIENCE).store_timeout(PATIENCE);
+    let layer = IdempotencyLayer::new(Arc::clone(&store))
+        .lease(20 * PATIENCE)
+        .store_timeout(PATIENCE)
+        .on_abandoned(OnAbandoned::Rerun);
     store.fail_all(Operation::Renew, Fault::BeforeEffect);
     interrupt(&layer, "k").await;
     assert_eq!(charge(&layer, "k", &Charges::free()).await.problem(), "in-flight");

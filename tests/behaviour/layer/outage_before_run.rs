@@ -165,7 +165,7 @@ async fn a_claim_that_stands_without_a_word_is_released_when_the_store_is_back()
 #[tokio::test(start_paused = true)]
 async fn the_release_of_a_failed_claim_is_given_up_once_its_lease_has_ended() {
     let (store, layer) = faulty();
-    let layer = layer.lease(PATIENCE);
+    let layer = layer.lease(PATIENCE).on_abandoned(OnAbandoned::Rerun);
     store.fail_next(Operation::Claim, Fault::AfterEffect);
     store.fail_all(Operation::Release, Fault::BeforeEffect);
     assert_eq!(charge(&layer, "k", &Charges::free()).await.problem(), "store-unavailable");
@@ -216,6 +216,7 @@ async fn after_an_outage_under_load_every_key_is_free_under_which_nothing_ran() 
 #[tokio::test(start_paused = true)]
 async fn a_takeover_that_stands_without_a_word_is_abandoned_again_when_the_store_is_back() {
     let (charges, (store, layer)) = (Charges::free(), faulty());
+    let layer = layer.on_abandoned(OnAbandoned::Rerun);
     interrupt(&layer, "k").await;
     fail_takeover(&store, Fault::AfterEffect);
     fail(&store, Operation::Renew, Fault::BeforeEffect, 3);

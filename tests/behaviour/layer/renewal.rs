@@ -34,6 +34,7 @@ async fn a_renewal_under_way_does_not_revive_the_lease_of_a_run_that_failed_or_d
     for end in [Err("the gateway is gone"), Ok(busy)] {
         for gate in [Gate::BeforeEffect, Gate::AfterEffect] {
             let (charges, (store, layer)) = (Charges::held(), watched());
+            let layer = layer.on_abandoned(OnAbandoned::Rerun);
             interrupt(&layer, "k").await;
             let before = store.calls(Operation::Renew);
             let renewal = store.hold_next(Operation::Renew, gate);
@@ -61,7 +62,7 @@ async fn a_renewal_under_way_does_not_revive_the_lease_of_a_run_that_failed_or_d
 #[tokio::test(start_paused = true)]
 async fn a_renewal_whose_response_is_lost_does_not_revive_the_lease_of_a_run_that_failed() {
     let (store, layer) = faulty();
-    let layer = layer.lease(LEASE);
+    let layer = layer.lease(LEASE).on_abandoned(OnAbandoned::Rerun);
     // The first renewal is under way when the run fails, and its answer gets lost.
     store.fail_next(Operation::Renew, Fault::DelayBefore(Duration::from_millis(900)));
     store.fail_next(Operation::Renew, Fault::AfterEffect);
@@ -97,6 +98,7 @@ async fn a_run_that_did_nothing_frees_its_key_although_its_renewal_claims_the_fo
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_run_that_had_its_record_back_is_not_forgotten_by_one_that_did_nothing() {
     let (charges, (store, layer)) = (Charges::held(), watched());
+    let layer = layer.on_abandoned(OnAbandoned::Rerun);
     interrupt(&layer, "k").await;
     let earlier = store.inner.lookup(&record("k")).await.unwrap().unwrap();
     // A retry finds the interrupted run. Before it takes the record over, that is gone.
@@ -200,7 +202,7 @@ async fn the_shortest_lease_is_kept_by_a_handler_that_takes_its_time() {
 #[tokio::test(start_paused = true)]
 async fn a_run_that_was_interrupted_is_remembered_for_a_minute_however_short_the_retention_is() {
     let (_, layer) = watched();
-    let layer = layer.retention(Duration::from_secs(1));
+    let layer = layer.retention(Duration::from_secs(1)).on_abandoned(OnAbandoned::Rerun);
     interrupt(&layer, "k").await;
     sleep(Duration::from_secs(59)).await;
     assert_eq!(charge(&layer, "k", &Charges::free()).await.headers["x-attempt"], "2");
@@ -209,7 +211,10 @@ async fn a_run_that_was_interrupted_is_remembered_for_a_minute_however_short_the
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_run_is_remembered_for_ten_leases_however_short_the_retention_is() {
     let lease = Duration::from_secs(30);
-    let layer = IdempotencyLayer::new(MemoryStore::new()).lease(lease).retention(Duration::from_secs(1));
+    let layer = IdempotencyLayer::new(MemoryStore::new())
+        .lease(lease)
+        .retention(Duration::from_secs(1))
+        .on_abandoned(OnAbandoned::Rerun);
     interrupt(&layer, "k").await;
     sleep(10 * lease - Duration::from_secs(1)).await;
     assert_eq!(charge(&layer, "k", &Charges::free()).await.headers["x-attempt"], "2");

@@ -93,7 +93,7 @@ async fn with_tracing_a_request_that_is_rejected_in_an_outage_is_not_logged_as_u
 #[tokio::test(start_paused = true)]
 async fn the_warning_about_a_slow_run_says_what_run_timeout_repeats() {
     let (log, _guard) = Log::start();
-    let once = Once::new(MemoryStore::new()).run_timeout(600 * SECOND);
+    let once = Once::new(MemoryStore::new()).lease(30 * SECOND).run_timeout(600 * SECOND);
     let commits = Runs::default();
     for _ in 0..2 {
         let commits = commits.clone();

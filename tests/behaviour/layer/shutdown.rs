@@ -122,7 +122,8 @@ async fn a_shutdown_under_load_loses_no_response_and_leaves_no_claim() {
 async fn what_a_drain_leaves_at_its_deadline_is_blocked_for_the_rest_of_its_lease_only() {
     const KEYS: [&str; 3] = ["a", "b", "c"];
     let (store, charges) = (fresh_store(), Charges::held());
-    let layer = || IdempotencyLayer::new(store.clone()).lease(Duration::from_millis(300));
+    let layer =
+        || IdempotencyLayer::new(store.clone()).lease(Duration::from_millis(300)).on_abandoned(OnAbandoned::Rerun);
     let (process, ending) = (Runtime::new().unwrap(), layer());
     for key in KEYS {
         process.spawn(charge(&ending, key, &charges));
@@ -147,7 +148,8 @@ async fn what_a_drain_leaves_at_its_deadline_is_blocked_for_the_rest_of_its_leas
 #[tokio::test(start_paused = true)]
 async fn a_drain_waits_for_a_retry_that_waits_for_another_instance() {
     let store = Arc::new(MemoryStore::new());
-    let layer = || IdempotencyLayer::new(Arc::clone(&store)).wait(Duration::from_secs(20));
+    let layer =
+        || IdempotencyLayer::new(Arc::clone(&store)).wait(Duration::from_secs(20)).on_abandoned(OnAbandoned::Rerun);
     let (other, ending, held, charges) = (layer(), layer(), Charges::held(), Charges::free());
     let _first = held.begin(charge(&other, "k", &held)).await;
     let (retry, gone) = (tokio::spawn(charge(&ending, "k", &charges)), tokio::spawn(charge(&ending, "k", &charges)));

@@ -76,7 +76,7 @@ async fn transactional_mode_is_reported_only_if_the_outer_layer_lacks_it() {
         let store = Ledger::new();
         let layer = |is_transactional| match is_transactional {
             true => scoped(Layer::transactional(store.clone())),
-            false => scoped(Layer::new(store.clone())),
+            false => scoped(Layer::new(store.clone())).on_abandoned(OnAbandoned::Rerun),
         };
         assert_eq!(ignored(layer(is_outer), layer(is_inner)).await, expected, "outer: {is_outer}, inner: {is_inner}");
     }
@@ -86,7 +86,7 @@ async fn transactional_mode_is_reported_only_if_the_outer_layer_lacks_it() {
 async fn the_recovery_of_a_resumable_inner_layer_is_reported_only_if_it_scans_another_store() {
     let recovering = |layer: Layer| layer.resumable().repeat_steps_for(MINUTE).recover_from("order", async |_, ()| ());
     let store = Ledger::new();
-    let outer = scoped(Layer::new(store.clone()));
+    let outer = scoped(Layer::new(store.clone())).on_abandoned(OnAbandoned::Rerun);
     for (inner, expected) in [
         (scoped(Layer::new(store)), &[][..]),
         (outer.clone().key_headers([ETAG]), &[]),
@@ -101,5 +101,16 @@ async fn an_inner_layer_with_its_own_record_reports_no_option() {
     let outer = plain();
     for inner in [plain(), outer.clone().scope(|_| Some("user".into()))] {
         assert_eq!(ignored(outer.clone(), inner.lease(MINUTE)).await, [""; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plain_outer_layer_that_would_block_the_reruns_of_an_inner_one_is_reported() {
+    let outer = plain();
+    // The first has a record of its own, and the second shares that of the outer layer.
+    for inner in [plain().resumable(), outer.clone().resumable()] {
+        let reported = ignored(outer.clone(), inner.clone()).await;
+        assert_eq!(reported, ["on_abandoned"]);
+        assert_eq!(ignored(outer.clone().on_abandoned(OnAbandoned::Rerun), inner).await, [""; 0]);
     }
 }

@@ -91,7 +91,7 @@ async fn a_stream_that_never_pauses_is_cut_off_after_its_grace_period() {
 #[tokio::test(start_paused = true)]
 async fn a_response_is_held_back_for_the_response_time_which_a_short_lease_limits_only_by_default() {
     let layer = |lease| IdempotencyLayer::new(MemoryStore::new()).lease(Duration::from_secs(lease));
-    for (layer, seconds) in [(layer(90), 30), (layer(5), 5), (layer(5).response_time(MINUTE), 60)] {
+    for (layer, seconds) in [(layer(90), 5), (layer(3), 3), (layer(3).response_time(MINUTE), 60)] {
         let slow = async || axum::body::Body::from_stream(stream::pending::<io::Result<Bytes>>());
         let start = Instant::now();
         let _body = open(Router::new().route("/pay", post(slow)).layer(layer)).await;

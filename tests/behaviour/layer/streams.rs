@@ -142,7 +142,7 @@ async fn work_that_is_done_while_a_response_streams_goes_on_without_its_client()
 async fn a_response_body_that_breaks_off_breaks_for_the_client_and_is_not_kept() {
     for version in VERSIONS {
         let store = fresh_store();
-        let layer = IdempotencyLayer::new(store.clone()).response_limit(LIMIT);
+        let layer = IdempotencyLayer::new(store.clone()).response_limit(LIMIT).on_abandoned(OnAbandoned::Rerun);
         let breaking = service_fn(async |request: Request<Body<Incoming>>| {
             let pieces: usize = request.uri().query().unwrap().parse().unwrap();
             let whole = (0..pieces).map(|_| Ok(Frame::data(Bytes::from_static(&[7; LIMIT / 2]))));
@@ -238,7 +238,7 @@ async fn a_stream_breaks_off_if_another_run_has_the_key_so_that_a_key_has_one_re
 
         // Its process stands still, and another instance runs the key.
         end_lease(&server.store, "k").await;
-        let other = IdempotencyLayer::new(server.store.clone());
+        let other = IdempotencyLayer::new(server.store.clone()).on_abandoned(OnAbandoned::Rerun);
         let other = guard(&other, &server.runs, |_| reply(Response::builder(), "the other")).await;
         assert_eq!(http.post(&other, "/", "k", "").await.body, "the other");
 

@@ -11,7 +11,6 @@ use tower_idempotency::{
 };
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
-/// The default.
 pub(super) const LEASE: Duration = Duration::from_secs(30);
 
 type Shaky = Arc<Faulty<MemoryStore>>;
@@ -20,7 +19,7 @@ type Shaky = Arc<Faulty<MemoryStore>>;
 pub(super) fn without_releases(fault: Fault) -> (Shaky, Once) {
     let store = Arc::new(Faulty::new(MemoryStore::new()));
     store.fail_all(Operation::Release, fault);
-    (Arc::clone(&store), Once::new(store).no_wait())
+    (Arc::clone(&store), Once::new(store).lease(LEASE).no_wait())
 }
 
 pub(super) async fn do_nothing(once: &Once, key: impl ToString) {

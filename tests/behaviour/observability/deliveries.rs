@@ -38,11 +38,16 @@ async fn a_delivery_that_may_be_lost_or_doubled_logs_one_warning() {
     }
 }
 
-/// Delivers a body, and returns whether the response is a replay.
-async fn is_replay(app: &Router, body: &str) -> bool {
+/// Delivers a body. Returns the status, and whether the response is a replay.
+async fn deliver(app: &Router, body: &str) -> (u16, bool) {
     let response = app.clone().oneshot(Request::post("/").body(body.to_owned()).unwrap()).await.unwrap();
-    assert_eq!(response.status(), 200, "{body}");
-    response.headers().contains_key("idempotent-replayed")
+    (response.status().as_u16(), response.headers().contains_key("idempotent-replayed"))
+}
+
+async fn is_replay(app: &Router, body: &str) -> bool {
+    let (status, is_replay) = deliver(app, body).await;
+    assert_eq!(status, 200, "{body}");
+    is_replay
 }
 
 fn bank(id: KeySource) -> Router {
@@ -52,31 +57,46 @@ fn bank(id: KeySource) -> Router {
 
 #[tokio::test(start_paused = true)]
 async fn an_id_with_an_empty_or_missing_part_logs_one_warning() {
-    // An empty part merges two bodies into one event, and a missing part tells them apart.
-    for (number, cause, is_one_event) in [
-        (r#""number":"","#, Some("empty"), true),
-        (r#""number":" ","#, Some("empty"), true),
-        (r#""number":"\t","#, Some("empty"), true),
-        (r#""number":null,"#, Some("missing"), false),
-        ("", Some("missing"), false),
-        (r#""number":0,"#, None, true),
-        (r#""number":false,"#, None, true),
-        (r#""number":"é","#, None, true),
+    // An empty part gets another body rejected, and a missing part makes it another event.
+    for (number, cause, second) in [
+        (r#""number":"","#, Some("empty"), (400, false)),
+        (r#""number":" ","#, Some("empty"), (400, false)),
+        (r#""number":"\t","#, Some("empty"), (400, false)),
+        (r#""number":null,"#, Some("missing"), (200, false)),
+        ("", Some("missing"), (200, false)),
+        (r#""number":0,"#, None, (200, true)),
+        (r#""number":false,"#, None, (200, true)),
+        (r#""number":"é","#, None, (200, true)),
     ] {
         for pointers in [["/type", "/number"], ["/number", "/type"]] {
             let (log, _guard) = Log::start();
             let app = bank(KeySource::json_fields(pointers));
             let event = |cents: u32| format!(r#"{{"type":"secret",{number}"cents":{cents}}}"#);
             assert!(!is_replay(&app, &event(500)).await);
-            assert_eq!(is_replay(&app, &event(700)).await, is_one_event, "{number}");
             let warnings = log.lines(&["WARN"]);
             assert_eq!(warnings.len(), usize::from(cause.is_some()), "{number} {warnings:?}");
+            assert_eq!(deliver(&app, &event(700)).await, second, "{number}");
             if let Some(cause) = cause {
                 assert_eq!(log.events("webhook_id_incomplete", &[&format!("cause=\"{cause}\"")]), warnings);
             }
             assert!(!log.text().contains("secret"), "{}", log.text());
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_id_that_arrives_with_another_body_is_acknowledged_and_logged() {
+    let (log, _guard) = Log::start();
+    let app = bank(KeySource::json("/id"));
+    for (body, is_known, warnings) in [
+        (r#"{"id":"1","type":"paid"}"#, false, 0),
+        (r#"{"id":"1","type":"paid"}"#, true, 0),
+        (r#"{"id":"1","type":"secret"}"#, true, 1),
+    ] {
+        assert_eq!(is_replay(&app, body).await, is_known);
+        assert_eq!(log.events("webhook_id_reused", &["WARN"]).len(), warnings, "{body}");
+    }
+    assert!(!log.text().contains("secret"), "{}", log.text());
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,9 +9,9 @@ use tokio::sync::Notify;
 use tower_idempotency::{KeySource, Rejection, store::StoreError};
 
 /// Part of each key, scope and body, and of what stores say in their errors.
-pub(crate) const SECRET: &str = "secret";
+pub(crate) const SECRET: &str = "classified";
 
-const KEY: &str = "secret-key";
+const KEY: &str = "classified-key";
 
 type Ending = Pin<Box<dyn Future<Output = Vec<(&'static str, u64)>>>>;
 
@@ -71,7 +71,7 @@ pub(crate) fn endings() -> Vec<Ending> {
             }
             assert_eq!(send(&layer, post(), created).await, Ok(409));
             let mut other = post();
-            other.headers_mut().insert("idempotency-key", "another-secret-key".parse().unwrap());
+            other.headers_mut().insert("idempotency-key", "another-classified-key".parse().unwrap());
             assert_eq!(send(&layer, other, created).await, Ok(503));
             gate.notify_one();
             assert_eq!(first.await, Ok(201));
@@ -120,8 +120,11 @@ pub(crate) fn endings() -> Vec<Ending> {
             vec![("store-rejected", 2)]
         }),
         Box::pin(async {
-            assert_eq!(send(&layer(FailingStore(StoreError::unavailable)), post(), created).await, Ok(503));
-            let proceeding = layer(FailingStore(StoreError::unavailable)).on_outage(OnOutage::Proceed);
+            // Without reruns, the release of a failed claim would be repeated for as long as this store is down.
+            let down = layer(FailingStore(StoreError::unavailable)).on_abandoned(OnAbandoned::Rerun);
+            let down = down.lease(Duration::from_secs(30));
+            assert_eq!(send(&down, post(), created).await, Ok(503));
+            let proceeding = down.on_outage(OnOutage::Proceed);
             assert_eq!(send(&proceeding, post(), created).await, Ok(201));
             assert_eq!(send(&layer(FailingStore(|_| StoreError::full())), post(), created).await, Ok(503));
             assert_eq!(send(&layer(FailingStore(StoreError::damaged)), post(), created).await, Ok(500));
@@ -169,7 +172,7 @@ pub(crate) fn endings() -> Vec<Ending> {
 }
 
 fn layer<S: Store>(store: S) -> IdempotencyLayer<S> {
-    IdempotencyLayer::new(store).scope(|_| Some(Scope::new("secret-scope")))
+    IdempotencyLayer::new(store).scope(|_| Some(Scope::new("classified-scope")))
 }
 
 fn memory() -> IdempotencyLayer<MemoryStore> {
@@ -177,7 +180,7 @@ fn memory() -> IdempotencyLayer<MemoryStore> {
 }
 
 fn body() -> Full<Bytes> {
-    Full::from("secret-body")
+    Full::from("classified-body")
 }
 
 fn post() -> Request<Full<Bytes>> {

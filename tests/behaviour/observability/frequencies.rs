@@ -7,7 +7,7 @@ use std::{
 };
 
 use support::{log::Log, prelude::*, read};
-use tower_idempotency::{KeySource, Once};
+use tower_idempotency::{Fingerprinter, KeySource, Once};
 
 use super::Exporter;
 
@@ -96,7 +96,7 @@ async fn a_mistake_that_lasts_for_hours_is_logged_once_for_each_layer_method_or_
     let guarded = |layer| Router::new().route("/", post(async || ())).route_layer(layer);
     let with_cookie = || post(async || [("set-cookie", "a=b")]).put(async || ()).delete(async || ());
     let shop = Router::new().route("/a", with_cookie()).route("/b", with_cookie()).route_layer(scoped().recommended());
-    let bare = guarded(new().never_replay([HeaderName::from_static("x-secret")]));
+    let bare = guarded(new().never_replay([]).fingerprint(Fingerprinter::new().bytes()));
     let webhook = guarded(scoped().webhook("hook", KeySource::json("/id"), |_, _| true));
     let stacked = guarded(scoped().lease(MINUTE)).route_layer(scoped());
 
@@ -109,7 +109,7 @@ async fn a_mistake_that_lasts_for_hours_is_logged_once_for_each_layer_method_or_
         let requests: [(_, _, _, &[_], &str); 10] = [
             (&shop, "POST", "/a", &[keyed[0], json], password),
             (&shop, "POST", "/b", &[("idempotency-key", &other_key), json], password),
-            // The fingerprint of `recommended` does not log this mismatch.
+            // The default fingerprint does not log this mismatch.
             (&shop, "POST", "/a", &keyed, "changed"),
             (&shop, "POST", "/a", &[("idempotency_key", "k")], ""),
             (&shop, "PUT", "/a", &keyed, ""),
@@ -148,7 +148,7 @@ async fn the_metrics_count_the_events_that_the_log_leaves_out() {
     let (log, _guard) = Log::start();
     let exporter = Exporter::start();
     let store = Arc::new(MemoryStore::new());
-    let layer = IdempotencyLayer::new(Arc::clone(&store));
+    let layer = IdempotencyLayer::new(Arc::clone(&store)).on_abandoned(OnAbandoned::Rerun);
     for key in ["a", "b", "c"] {
         interrupt(&layer, key).await;
         let store = Arc::clone(&store);

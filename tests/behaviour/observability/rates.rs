@@ -12,7 +12,8 @@ fn keys(count: usize) -> Vec<String> {
 
 #[tokio::test(start_paused = true)]
 async fn many_takeovers_are_one_warning_and_one_count_with_their_keys() {
-    let ((log, _guard), layer) = (Log::start(), IdempotencyLayer::new(MemoryStore::new()));
+    let ((log, _guard), layer) =
+        (Log::start(), IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Rerun));
     for key in keys(300) {
         interrupt(&layer, &key).await;
         charge(&layer, &key, &Charges::free()).await;

@@ -1,4 +1,4 @@
-//! Problems that remain possible with `recommended` are logged with their fix, and not once per request.
+//! Problems that remain possible, even with `recommended`, are logged with their fix, and throttled.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -59,7 +59,7 @@ async fn a_request_that_passes_without_a_key_is_logged_once() {
         (plain().recommended().key_source(KeySource::json("/key")), 1),
         (plain().recommended().guard_keyless(), 0),
         (plain().recommended().methods([http::Method::PATCH]), 0),
-        (plain(), 0),
+        (plain(), 1),
     ] {
         let ((log, _guard), app) = (Log::start(), app(layer, post(async || "")));
         assert_eq!([send(&app, None).await, send(&app, None).await], [200; 2]);
@@ -73,12 +73,12 @@ async fn a_handler_that_is_slower_than_the_wait_is_logged() {
         (plain().recommended(), 40, 409, 1),
         (plain().recommended(), 20, 200, 0),
         (plain().recommended().max_waiters(0), 40, 409, 0),
-        (plain(), 40, 409, 0),
+        (plain(), 40, 409, 1),
     ] {
         let ((log, _guard), app) = (Log::start(), app(layer, post(move || sleep(Duration::from_secs(seconds)))));
         let statuses = futures_util::future::join_all([Some("k"); 3].map(|key| send(&app, key))).await;
         assert_eq!(statuses, [200, duplicate, duplicate]);
-        assert_eq!(log.events("duplicate_rejected", &["WARN", "`wait`", "plain mode", "commit"]).len(), expected);
+        assert_eq!(log.events("duplicate_rejected", &["WARN", "`wait`"]).len(), expected);
     }
 }
 
@@ -100,7 +100,7 @@ async fn a_response_that_is_too_large_to_replay_is_logged() {
     for (layer, retry, expected) in [
         (plain().recommended().response_limit(3), 409, 1),
         (plain().recommended(), 200, 0),
-        (plain().response_limit(3), 409, 0),
+        (plain().response_limit(3), 409, 1),
     ] {
         let ((log, _guard), app) = (Log::start(), app(layer, post(async || "large")));
         for (key, status) in [("a", 200), ("b", 200), ("a", retry)] {
@@ -152,7 +152,7 @@ async fn a_stored_server_error_is_logged_unless_the_handler_has_confirmed_it() {
         (plain().recommended(), post(async || (StatusCode::INTERNAL_SERVER_ERROR, Outcome::Done)), 0),
         (plain().recommended(), post(async || StatusCode::NOT_FOUND), 0),
         (plain().recommended(), post(after_step), 0),
-        (plain(), post(async || StatusCode::INTERNAL_SERVER_ERROR), 0),
+        (plain(), post(async || StatusCode::INTERNAL_SERVER_ERROR), 1),
     ] {
         let ((log, _guard), app) = (Log::start(), app(layer, route));
         assert_eq!(send(&app, Some("a")).await, send(&app, Some("b")).await);

@@ -2,7 +2,10 @@
 
 use std::{error::Error, future::pending, io};
 
-use support::prelude::*;
+use support::{
+    calls::{DAY, all_records},
+    prelude::*,
+};
 use tower_idempotency::{Fingerprint, Once, OnceError, Ran, Rejection, StepError, store::StoreError};
 
 async fn number(attempt: Attempt) -> Result<u32, &'static str> {
@@ -14,16 +17,16 @@ async fn hang(_: Attempt) -> Result<u32, &'static str> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_crash_a_call_waits_at_most_a_minute_and_never_runs_before_the_lease_ends() {
+async fn after_a_crash_a_call_waits_at_most_for_a_default_lease_and_never_runs_before_the_lease_ends() {
     let store = Arc::new(MemoryStore::new());
     let once = Once::new(Arc::clone(&store));
-    let lease = Lease { term: Duration::from_secs(90), unsettled: PATIENCE };
+    let lease = Lease { term: Duration::from_secs(270), unsettled: PATIENCE };
     let dead = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), lease);
     let _ = store.claim(&once.key("orders", "k").id().unwrap(), &dead).await.unwrap();
     let start = Instant::now();
 
     assert!(matches!(once.key("orders", "k").run(number).await, Err(OnceError::Refused(Rejection::InFlight))));
-    assert_eq!(start.elapsed().as_secs(), 60);
+    assert_eq!(start.elapsed().as_secs(), 181);
     assert_eq!(once.key("orders", "k").run(number).await.unwrap(), Ran::Now(2));
     assert!(start.elapsed() >= lease.term);
 }
@@ -59,7 +62,7 @@ async fn hung_work_ends_as_interrupted_after_the_run_timeout() {
         let response = layer.layer(hung).oneshot(request).await.unwrap();
         assert!(response.status() == 503 || response.collect().await.is_err());
     }
-    let patient = layer.run_timeout(PATIENCE);
+    let patient = layer.run_timeout(PATIENCE).on_abandoned(OnAbandoned::Rerun);
     for key in ["handler", "text/plain", "text/event-stream"] {
         assert_eq!(charge(&patient, key, &Charges::free()).await.headers["x-attempt"], "2");
     }
@@ -126,13 +129,18 @@ async fn a_drain_counts_the_runs_of_every_clone_and_each_keeps_its_lease() {
 
 #[tokio::test(start_paused = true)]
 async fn no_task_and_no_store_outlives_the_last_clone() {
-    let store = Arc::new(MemoryStore::new());
-    let once = Once::new(Arc::clone(&store));
-    once.key("jobs", "k").run(number).await.unwrap();
-    drop(once);
-    assert_eq!(Arc::strong_count(&store), 1);
-    sleep(Duration::from_millis(1)).await;
-    assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
+    for purges in [false, true] {
+        let store = Arc::new(MemoryStore::new());
+        let once = Once::new(Arc::clone(&store));
+        let once = if purges { once } else { once.without_purge() };
+        once.key("jobs", "k").run(number).await.unwrap();
+        drop(once);
+        // The purge has the store until the runtime has dropped its task.
+        assert!(purges || Arc::strong_count(&store) == 1);
+        sleep(Duration::from_millis(1)).await;
+        assert_eq!(Arc::strong_count(&store), 1);
+        assert_eq!(tokio::runtime::Handle::current().metrics().num_alive_tasks(), 0);
+    }
 }
 
 #[tokio::test]
@@ -145,4 +153,15 @@ async fn the_longest_duration_overflows_nothing() {
     assert!(once.key("jobs", "k").run(async |_| Err::<u32, _>(())).await.is_err());
     let ran = once.key("jobs", "k").run(async |attempt| attempt.step("s", |_| number(attempt.clone())).await);
     assert_eq!((ran.await.unwrap(), once.drain(Duration::MAX).await), (Ran::Now(2), 0));
+}
+
+#[tokio::test]
+async fn by_default_a_result_is_kept_for_14_days_unless_the_store_is_in_memory() {
+    // The store of the tests never says that it is in memory.
+    let (durable, memory) = (fresh_store(), Arc::new(MemoryStore::new()));
+    Once::new(durable.clone()).key("jobs", "k").run(number).await.unwrap();
+    Once::new(Arc::clone(&memory)).key("jobs", "k").run(number).await.unwrap();
+    for (records, days) in [(all_records(&durable).await, 14), (all_records(&*memory).await, 1)] {
+        assert!(records[0].expires_in.abs_diff(days * DAY) < PATIENCE, "{records:?}");
+    }
 }

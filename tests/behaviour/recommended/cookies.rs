@@ -76,13 +76,13 @@ async fn the_layer_warns_only_if_the_user_has_not_chosen_what_happens_to_cookies
         ("resumable", layer().resumable(), false, Some(LOST)),
         ("keyed", keyed(), false, Some(LOST)),
         ("another header", recommended().never_replay(OTHER), false, Some(LOST)),
-        ("not recommended", layer(), false, None),
+        ("not recommended", layer(), false, Some(LOST)),
         ("named", recommended().never_replay(SET_COOKIE), false, None),
         ("listed", layer().never_replay([OTHER, SET_COOKIE]).recommended(), false, None),
         ("empty list, keyed", keyed().never_replay([]), true, None),
-        ("empty list", recommended().never_replay([]), true, Some("cookies_replayed")),
+        ("empty list", layer().never_replay([]), true, None),
         ("empty list, written plain", writes_plain.never_replay([]), true, Some("cookies_replayed")),
-        ("list without it, keyed", keyed().never_replay([OTHER]), true, Some("cookies_replayed")),
+        ("list without it, keyed", keyed().never_replay([OTHER]), false, Some(LOST)),
     ] {
         let (log, _guard) = Log::start();
         let app = Router::new().route("/", responding(COOKIE)).route_layer(layer);

@@ -1,4 +1,4 @@
-//! The wait and the purge that `recommended` turns on, and how it combines with other options.
+//! The wait that `recommended` turns on, and how it combines with other options.
 
 use std::{future::pending, panic::AssertUnwindSafe};
 
@@ -37,10 +37,12 @@ fn without_a_scope_it_fails_at_start_up_and_names_the_cures() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_duplicate_waits_for_longer_than_the_lease_unless_a_wait_is_set() {
-    let cases: [(Options, u64); 3] = [
-        (|layer| layer, 35),
-        (|layer| layer.lease(Duration::from_secs(60)), 65),
+async fn a_duplicate_waits_for_25_s_or_in_resumable_mode_for_longer_than_the_lease() {
+    let cases: [(Options, u64); 5] = [
+        (|layer| layer, 25),
+        (|layer| layer.lease(Duration::from_secs(60)), 25),
+        (|layer| layer.resumable(), 35),
+        (|layer| layer.resumable().lease(Duration::from_secs(60)), 65),
         (|layer| layer.wait(Duration::from_secs(2)), 2),
     ];
     for (options, seconds) in cases {
@@ -56,15 +58,16 @@ async fn a_duplicate_waits_for_longer_than_the_lease_unless_a_wait_is_set() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_duplicate_outlasts_a_crash() {
+async fn in_resumable_mode_a_duplicate_outlasts_a_crash() {
     let store = Arc::new(MemoryStore::new());
-    let layer = recommended(IdempotencyLayer::new(store.clone()), &Sessions::default());
+    let layer = recommended(IdempotencyLayer::new(store.clone()), &Sessions::default()).resumable();
     assert_eq!(fate(&layer, true, 500).await, "interrupted");
     let record = store.lookup(&id("anna", "500")).await.unwrap().unwrap();
     let lease = Lease { term: Duration::from_secs(30), unsettled: Duration::MAX };
     let dead = Claim::new(Token::random(), record.fingerprint, lease).replacing(record.token);
     assert!(matches!(store.claim(&id("anna", "500"), &dead).await, Ok(Claimed::Acquired { .. })));
-    assert_eq!(pay(&Router::new().route("/", post(())).route_layer(layer), "500").await, (200, false));
+    let finish = async |attempt: Attempt| step(&attempt, "charge", &Runs::default()).await;
+    assert_eq!(pay(&Router::new().route("/", post(finish)).route_layer(layer), "500").await, (200, false));
 }
 
 #[tokio::test(start_paused = true)]
@@ -96,7 +99,7 @@ async fn a_duplicate_that_disconnects_gives_its_place_back() {
 
 #[tokio::test]
 async fn an_explicit_fingerprint_or_outcome_wins() {
-    for layer in both_orders(|layer| layer.fingerprint(Fingerprinter::new())) {
+    for layer in both_orders(|layer| layer.fingerprint(Fingerprinter::new().bytes())) {
         let app = responding(layer, false);
         pay(&app, "201").await;
         assert_eq!(order(&app, "201", "anna.1", r#"{"item":7,"amount":5}"#).await, (400, false));

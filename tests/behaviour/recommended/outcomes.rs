@@ -33,8 +33,8 @@ async fn after_a_step_a_failure_is_an_interruption_and_a_refusal_is_final() {
 }
 
 #[tokio::test]
-async fn a_layer_that_is_not_recommended_stores_them_all() {
-    for (has_step, status) in [(false, 401), (false, 422), (true, 408), (true, 500)] {
+async fn a_layer_that_is_not_recommended_stores_an_invalid_request_and_a_failure_after_a_step() {
+    for (has_step, status) in [(false, 403), (false, 422), (true, 408), (true, 500)] {
         let layer = IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("anna".into()));
         assert_eq!(fate(&layer, has_step, status).await, "stored");
     }

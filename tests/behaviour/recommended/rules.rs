@@ -29,7 +29,8 @@ const SCOPE: Setter = ("scope_async", |layer| layer.scope_async(async |_| Ok::<_
 const FINGERPRINT: Setter = ("fingerprint", |layer| layer.fingerprint(Fingerprinter::new().multipart()));
 const OUTCOME: Setter = ("outcome", |layer| layer.outcome(Outcome::of));
 const RETENTION: Setter = ("retention", |layer| layer.retention(60 * SECOND));
-const NEVER_REPLAY: Setter = ("never_replay", |layer| layer.never_replay([header::SET_COOKIE, header::ETAG]));
+const NEVER_REPLAY: Setter =
+    ("never_replay", |layer| layer.never_replay([]).never_replay([header::SET_COOKIE, header::ETAG]));
 
 /// One setter for each option. Of two setters for one option, the last applies.
 const SETTERS: [Setter; 31] = [
@@ -94,13 +95,12 @@ fn rules(setters: &[Setter]) -> BTreeMap<String, String> {
 
 #[test]
 fn each_set_up_and_preset_changes_these_rules_and_no_other() {
-    let recommended = "wait: Some(35s); max_waiters: Some(1000); mode: Tracked; expects_durable_store: true; \
-        purges: true; searches: true; needs_scope: true; fingerprint: Meaning,; resumes_after_failure: true; \
-        allows_corrections: true; stores_service_errors: true; warns_of_risks: true; warns_of_lost_cookies: true";
-    let resumable =
-        "is_resumable: true; mode: Resumable; enforces_shape: true; run_timeout: Some(1800s); refuses_old_steps: true";
-    let recover = "recovered: [Kind; mode: Tracked; searches: true; searches_unused: true; \
-        refuses_old_steps: true";
+    let recommended = "wait: Some(25s); expects_durable_store: true; keeps_half_done: true; searches: true; \
+        needs_scope: true; resumes_after_failure: true; allows_corrections: true";
+    let resumable = "is_resumable: true; mode: Resumable; enforces_shape: true; run_timeout: Some(1800s); \
+        wait: Some(35s); at_most_once: false";
+    let recover = "recovered: [Kind; keeps_half_done: true; searches: true; searches_unused: true";
+    let at_least_once = "at_most_once: false; lease: 180s";
     let webhook = "methods: [POST,PUT,PATCH,DELETE]; key_source: Json(; scope: Head(; fingerprint: Nothing; \
         retention: 3024000s; wait: Some(10s); deliveries: Some(; final_statuses: Only2xx; \
         rejection_format: ProblemOrSuccess";
@@ -112,17 +112,20 @@ fn each_set_up_and_preset_changes_these_rules_and_no_other() {
         serves_browsers: true; replays_changed_forms: true; rejection_format: Html; warns_of_lost_cookies: false";
     // Each row lists parts of the values. A later entry replaces an earlier one.
     let table: [(&[Setter], &[&str]); 14] = [
-        (&[WITHOUT_PURGE, WITHOUT_SEARCH], &[]),
+        (&[WITHOUT_PURGE, WITHOUT_SEARCH], &["purges: false"]),
         (&[RECOMMENDED], &[recommended]),
         (&[RECOMMENDED, WITHOUT_PURGE], &[recommended, "purges: false"]),
         (&[RECOMMENDED, WITHOUT_SEARCH], &[recommended, "searches: false"]),
         (&[RESUMABLE], &[recommended, resumable]),
         (&[RECOVER], &[recover]),
         (&[RECOVER, WITHOUT_SEARCH], &[recover, "searches: false; searches_unused: false"]),
-        (&[WEBHOOK], &[webhook]),
-        (&[WEBHOOK, RECOMMENDED], &[recommended, webhook, "allows_corrections: false"]),
-        (&[AGENTIC_COMMERCE], &[agentic_commerce]),
-        (&[AGENTIC_COMMERCE, RECOMMENDED], &[recommended, agentic_commerce, "allows_corrections: false"]),
+        (&[WEBHOOK], &[webhook, at_least_once]),
+        (&[WEBHOOK, RECOMMENDED], &[recommended, webhook, at_least_once, "allows_corrections: false"]),
+        (&[AGENTIC_COMMERCE], &[agentic_commerce, at_least_once]),
+        (
+            &[AGENTIC_COMMERCE, RECOMMENDED],
+            &[recommended, agentic_commerce, at_least_once, "allows_corrections: false"],
+        ),
         (&[GRPC], &[grpc]),
         (&[GRPC, RECOMMENDED], &[recommended, grpc]),
         (&[FORM], &[recommended, form]),
@@ -173,13 +176,15 @@ fn a_preset_replaces_an_earlier_option_but_not_a_later_one() {
 }
 
 #[test]
-fn a_once_has_the_rules_of_a_layer_with_the_same_options() {
+fn a_once_has_the_rules_of_a_layer_with_the_same_options_and_reruns() {
     let policy = |text: String| {
         let policy = text.split_once("policy: ").unwrap().1.split_once(" }").unwrap().0;
         // Only a layer is applied, so only a `Once` has to search without that.
-        policy.replace("searches_unused: true", "searches_unused: false")
+        let policy = policy.replace("searches_unused: true", "searches_unused: false");
+        policy.replace("waits_for_lease: true", "waits_for_lease: false")
     };
     let layer = Layer::new(MemoryStore::new()).lease(SECOND).recommended().without_purge().retention(2 * SECOND);
+    let layer = layer.on_abandoned(OnAbandoned::Rerun);
     let once = Once::new(MemoryStore::new()).retention(2 * SECOND).without_purge().recommended().lease(SECOND);
     assert_eq!(policy(format!("{once:?}")), policy(format!("{layer:?}")));
 

@@ -8,7 +8,7 @@ use super::app::*;
 const OVER_STEPS: [&str; 2] = ["WARN", "Outcome::Interrupted"];
 const DENIAL: [&str; 2] = ["WARN", "scope_from"];
 const REPLACED: [&str; 2] = ["WARN", "preset"];
-const COOKIES: [&str; 3] = ["WARN", "`never_replay`", "`Set-Cookie`"];
+const COOKIES: [&str; 3] = ["WARN", "`never_replay([])`", "`EncryptedStore`"];
 
 fn plain() -> IdempotencyLayer<MemoryStore> {
     IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("anna".into()))
@@ -33,11 +33,8 @@ async fn an_error_over_finished_steps_is_logged_once_a_minute() {
 async fn an_error_over_the_steps_of_an_earlier_attempt_is_logged() {
     let (log, _guard) = Log::start();
     let handler = async |attempt: Attempt| {
-        if attempt.is_rerun() {
-            return StatusCode::INTERNAL_SERVER_ERROR;
-        }
         step(&attempt, "charge", &Runs::default()).await;
-        StatusCode::SERVICE_UNAVAILABLE
+        if attempt.is_rerun() { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::SERVICE_UNAVAILABLE }
     };
     let app = Router::new().route("/", post(handler)).route_layer(plain());
     for warnings in [0, 1] {
@@ -48,11 +45,11 @@ async fn an_error_over_the_steps_of_an_earlier_attempt_is_logged() {
 
 #[tokio::test]
 async fn a_stored_denial_is_logged() {
-    for status in [401, 403] {
+    for (status, has_step) in [(401, true), (403, false)] {
         let (log, _guard) = Log::start();
         fate(&in_memory(), false, status).await;
         assert_eq!(log.events("auth_error_stored", &DENIAL).len(), 0, "it was not stored");
-        fate(&plain(), false, status).await;
+        fate(&plain(), has_step, status).await;
         assert_eq!(log.events("auth_error_stored", &DENIAL).len(), 1);
     }
 }
@@ -110,9 +107,10 @@ async fn a_list_that_replays_cookies_is_logged_once() {
     use http::header::{ETAG, SET_COOKIE};
 
     for (layer, expected) in [
-        (plain().never_replay([ETAG]), 1),
-        (plain().never_replay([ETAG, SET_COOKIE]), 0),
-        (plain().never_replay([ETAG]).never_replay(SET_COOKIE), 0),
+        (plain().never_replay([]), 1),
+        (plain().never_replay([]).never_replay([ETAG]), 1),
+        (plain().never_replay([]).never_replay(SET_COOKIE), 0),
+        (plain().never_replay([ETAG]), 0),
         (plain().never_replay(ETAG), 0),
         // A form replays its cookies on purpose.
         (plain().form("key").never_replay([ETAG]), 0),

@@ -20,7 +20,7 @@ async fn after_a_crash() -> Arc<Faulty<MemoryStore>> {
         attempt.step("charge", async |key| Ok::<_, ()>(key)).await?;
         Err::<(), _>(StepError::Failed(()))
     };
-    refunding_once(store.clone()).0.key("shop", "k").run(work).await.unwrap_err();
+    refunding_once(store.clone()).0.without_purge().key("shop", "k").run(work).await.unwrap_err();
     sleep(10 * MINUTE).await;
     store
 }
@@ -82,7 +82,7 @@ async fn the_call_of_an_operator_starts_the_search() {
 #[tokio::test(start_paused = true)]
 async fn a_once_that_waits_for_its_first_message_recovers_within_a_lease() {
     let (_once, refunds) = refunding_once(after_a_crash().await);
-    sleep(Duration::from_secs(30) + MOMENT).await;
+    sleep(3 * MINUTE + MOMENT).await;
     assert_eq!(refunds.total(), 1);
 }
 
@@ -91,7 +91,7 @@ async fn a_recommended_once_that_waits_for_its_first_message_reports_half_done_w
     let store = after_a_crash().await;
     let (log, _guard) = support::log::Log::start();
     let _once = Once::new(store).recommended();
-    sleep(MINUTE).await;
+    sleep(4 * MINUTE).await;
     assert_eq!(log.events("steps_overdue", &["WARN", "list --half-done"]).len(), 1);
 }
 
@@ -152,4 +152,20 @@ async fn one_instance_recovers_what_an_instance_without_a_search_has_left() {
     pay(&serving, "k").await;
     sleep(10 * MINUTE).await;
     assert_eq!([by_serving.total(), by_searching.total()], [0, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_layer_and_a_new_once_purge_their_expired_records_unless_that_is_turned_off() {
+    for purges in [true, false] {
+        let stores = [(); 2].map(|()| Arc::new(MemoryStore::new()));
+        let layer = layer(Arc::clone(&stores[0])).retention(MINUTE);
+        let once = Once::new(Arc::clone(&stores[1])).retention(MINUTE);
+        let (layer, once) = if purges { (layer, once) } else { (layer.without_purge(), once.without_purge()) };
+        browse(&layer, "k").await;
+        once.key("jobs", "k").run(async |_| Ok::<_, ()>(())).await.unwrap();
+        sleep(HOUR).await;
+        for store in &stores {
+            assert_eq!(store.purge(10).await.unwrap(), usize::from(!purges));
+        }
+    }
 }

@@ -174,9 +174,9 @@ async fn of_stacked_layers_the_outer_one_decides_and_an_ignored_option_is_report
     for (key, is_outer_keyed, is_inner_keyed) in [("both", true, true), ("outer", true, false), ("inner", false, true)]
     {
         let (log, _guard) = Log::start();
-        let plain = layer(encrypted(&store, &[1])).recommended();
+        let plain = layer(encrypted(&store, &[1])).resumable();
         let layer = |is_keyed| if is_keyed { plain.clone().keyed_fingerprint() } else { plain.clone() };
-        let routes = sign_up(&Runs::default()).layer(layer(is_inner_keyed).resumable());
+        let routes = sign_up(&Runs::default()).layer(layer(is_inner_keyed));
         let outer = layer(is_outer_keyed);
         twice(async || send(&routes, &outer, key, PASSWORD).await).await;
         assert_eq!(is_keyed(&store, &id(key)).await, is_outer_keyed);

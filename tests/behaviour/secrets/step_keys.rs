@@ -129,7 +129,7 @@ async fn a_retryable_error_after_a_failed_step_keeps_a_keyed_record_for_a_retry_
 }
 
 #[tokio::test]
-async fn a_key_is_still_released_without_the_option_or_if_no_step_is_in_doubt() {
+async fn a_key_is_still_released_without_a_keyed_fingerprint_or_if_no_step_is_in_doubt() {
     let store = fresh_store();
     for (order, is_keyed, status) in
         [("not-keyed", false, 503), ("no-step", true, 503), ("retracted", true, 503), ("declined", true, 402)]
@@ -143,7 +143,7 @@ async fn a_key_is_still_released_without_the_option_or_if_no_step_is_in_doubt() 
             }
             (StatusCode::from_u16(status).unwrap(), Outcome::NothingDone, ())
         });
-        let layer = deploy(&store, (&[1], is_keyed));
+        let layer = if is_keyed { deploy(&store, (&[1], true)) } else { layer(store.clone()) };
         assert_eq!(send(&Router::new().route("/", handler), &layer, order, PASSWORD).await.status, status);
         assert_eq!(store.lookup(&id(order)).await.unwrap(), None, "{order}");
     }

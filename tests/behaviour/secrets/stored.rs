@@ -114,3 +114,19 @@ async fn keyed_fingerprints_and_their_step_keys_never_change() {
         assert_eq!(hex::encode(record.unwrap().fingerprint.as_bytes()), fingerprint);
     }
 }
+
+#[tokio::test]
+async fn on_an_encrypted_store_a_layer_keys_its_fingerprints_unless_it_is_resumable() {
+    let store = fresh_store();
+    let routes = sign_up(&Runs::default());
+    let plain = layer(encrypted(&store, &[1]));
+    for (key, layer, expected) in [
+        ("new", plain.clone(), true),
+        ("recommended", plain.clone().recommended(), true),
+        ("resumable", plain.resumable(), false),
+    ] {
+        twice(async || send(&routes, &layer, key, PASSWORD).await).await;
+        assert_eq!(send(&routes, &layer, key, OTHER_PASSWORD).await.problem(), "key-reused");
+        assert_eq!(is_keyed(&store, &id(key)).await, expected, "{key}");
+    }
+}

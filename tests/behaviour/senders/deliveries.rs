@@ -45,7 +45,9 @@ async fn an_id_may_have_any_parts_and_each_names_its_own_event() {
     for part in [r#""é""#, r#""è""#, r#""""#, r#"" ""#, r#""\t""#, "true", "false", "1.5", "1.6", &long[0], &long[1]]
     {
         book(&shop, &[], &format!(r#"{{"id":"e","part":{part}}}"#)).await;
-        assert!(shop.post(&[], &format!(r#"{{"retry":2,"part":{part},"id":"e"}}"#)).await.is_replay(), "{part}");
+        let changed = shop.post(&[], &format!(r#"{{"retry":2,"part":{part},"id":"e"}}"#)).await;
+        // An ID with an empty field may be that of another event.
+        assert_eq!(changed.is_replay(), ![r#""""#, r#"" ""#, r#""\t""#].contains(&part), "{part}");
     }
     // Without one of its parts, the rest of an ID does not tell events apart.
     for body in [r#"{"id":"e","customer":1}"#, r#"{"id":"e","customer":2}"#] {
@@ -118,4 +120,13 @@ async fn a_team_at_the_end_of_the_path_keeps_its_stored_scope_and_a_wrong_prefix
     assert!(deliver(per_team(layer.clone(), "webhook/github", "/v1/hooks")).await.0.is_replay());
     assert_eq!(deliver(per_team(layer.clone(), "webhook/github", "/hooks/")).await.0.problem(), "unknown-caller");
     assert_eq!(deliver(per_team(layer, "webhook/gitlab", "/v1/hooks/")).await.1, 1);
+}
+
+#[tokio::test]
+async fn an_id_with_an_empty_field_drops_no_other_event() {
+    let shop = Shop::open(webhook(KeySource::json_fields(["/type", "/id"]))).await;
+    let event = |amount: u32| format!(r#"{{"type":"paid","id":"","amount":{amount}}}"#);
+    book(&shop, &[], &event(1)).await;
+    assert_eq!(shop.post(&[], &event(2)).await.problem(), "key-reused");
+    assert!(shop.post(&[], &event(1)).await.is_replay());
 }

@@ -3,7 +3,7 @@
 use axum::routing::post;
 use tokio::time::{Instant, sleep, timeout};
 use tower_idempotency::{
-    MemoryStore,
+    MemoryStore, OnAbandoned,
     testing::{Fault, Faulty, Operation},
 };
 
@@ -21,7 +21,9 @@ async fn invoke(memory: &Arc<MemoryStore>, runs: &Runs, work: Duration) -> Optio
         sleep(if attempt.is_rerun() { work } else { 2 * TIMEOUT }).await;
     };
     let routes = Router::new().route("/", post(handler));
-    let app = for_lambda(routes, Arc::clone(&store), TIMEOUT, |layer| layer.recommended().scope(caller));
+    let app = for_lambda(routes, Arc::clone(&store), TIMEOUT, |layer| {
+        layer.recommended().on_abandoned(OnAbandoned::Rerun).scope(caller)
+    });
     let request = Request::post("/").header(KEY.0, KEY.1).body(String::new()).unwrap();
     let response = timeout(TIMEOUT, app.oneshot(request)).await;
     // A stopped invocation never reaches the store again.

@@ -55,8 +55,8 @@ async fn a_retry_with_the_same_meaning_is_a_replay() {
         ["a[b]=x+y&a[c]=%c3%a9", "a%5Bc%5D=%C3%A9&a%5Bb%5D=x%20y"].map(form),
         ["/pay?a=1&b=x+y", "/pay?b=x%20y&a=1"].map(at),
     ];
-    check(Fingerprinter::new().canonical_json().multipart(), &pairs, false).await;
-    for policy in [Fingerprinter::new().semantic(), Fingerprinter::new().semantic_body()] {
+    check(Fingerprinter::new().bytes().canonical_json().multipart(), &pairs, false).await;
+    for policy in [Fingerprinter::new(), Fingerprinter::new().semantic_body()] {
         check(policy, &[&pairs[..], &[PARTS]].concat(), true).await;
     }
 }
@@ -105,8 +105,9 @@ async fn a_fingerprinter_overrides_a_preset_unless_it_sets_only_semantic() {
         (webhook().fingerprint(semantic()), "[1]", true),
         (webhook().fingerprint(semantic().header("api-version".parse().unwrap())), "[1]", false),
         (webhook().fingerprint(of_length.semantic()), "[1]", false),
-        (webhook().fingerprint(Fingerprinter::new()), "{ }", false),
-        (webhook().fingerprint(Fingerprinter::new()).fingerprint(semantic()), "{ }", true),
+        (webhook().fingerprint(Fingerprinter::new()), "[1]", false),
+        (webhook().fingerprint(Fingerprinter::new().bytes()), "{ }", false),
+        (webhook().fingerprint(Fingerprinter::new().bytes()).fingerprint(semantic()), "{ }", true),
     ] {
         let shop = Shop::open(layer).await;
         assert_eq!(post(&shop, "k", document("{}")).await.status, 201);
@@ -117,13 +118,15 @@ async fn a_fingerprinter_overrides_a_preset_unless_it_sets_only_semantic() {
 
 #[tokio::test]
 async fn keys_that_were_stored_before_are_replayed_to_their_caller_alone() {
-    let (layer, new) = (layer(), Fingerprinter::new);
-    for (n, before) in [new(), new().canonical_json(), new().multipart(), new().semantic()].into_iter().enumerate() {
+    let (layer, bytes) = (layer(), || Fingerprinter::new().bytes());
+    for (n, before) in
+        [bytes(), bytes().canonical_json(), bytes().multipart(), bytes().semantic()].into_iter().enumerate()
+    {
         let old = Shop::open(layer.clone().fingerprint(before)).await;
         for sent @ (uri, kind, body) in [document(r#"{"b":1,"a":2}"#), PARTS[0]] {
             let key = format!("{n}-{}", body.len());
             post(&old, &key, sent).await;
-            for after in [new().semantic(), new().semantic_body()] {
+            for after in [bytes().semantic(), bytes().semantic_body()] {
                 let shop = Shop::open(layer.clone().fingerprint(after)).await;
                 assert!(post(&shop, &key, sent).await.is_replay());
                 assert_eq!(post(&shop, &key, (uri, kind, "{}")).await.problem(), "key-reused");
@@ -138,8 +141,8 @@ async fn keys_that_were_stored_before_are_replayed_to_their_caller_alone() {
 async fn a_layer_that_compares_bytes_or_has_a_custom_function_accepts_no_match_under_other_rules() {
     let custom = Fingerprinter::custom(|_, _| Fingerprint::from_bytes([0; 32]));
     for (before, after, retry) in [
-        (Fingerprinter::new().canonical_json(), Fingerprinter::new(), "{ }"),
-        (Fingerprinter::new(), custom.semantic(), "{}"),
+        (Fingerprinter::new().bytes().canonical_json(), Fingerprinter::new().bytes(), "{ }"),
+        (Fingerprinter::new().bytes(), custom.semantic(), "{}"),
     ] {
         let layer = layer();
         let old = Shop::open(layer.clone().fingerprint(before)).await;
@@ -151,7 +154,7 @@ async fn a_layer_that_compares_bytes_or_has_a_custom_function_accepts_no_match_u
 
 #[tokio::test]
 async fn an_interrupted_run_keeps_its_gateway_key_when_the_fingerprint_changes() {
-    let old = layer().scope(caller).outcome(|_| Outcome::Interrupted);
+    let old = layer().scope(caller).fingerprint(Fingerprinter::new().bytes()).outcome(|_| Outcome::Interrupted);
     let new = old.clone().fingerprint(Fingerprinter::new().semantic());
     let webhook = old.clone().webhook("tenant", KeySource::header(KEY.0.parse().unwrap()), |_, _| true);
     let mut first = None;

@@ -134,10 +134,10 @@ async fn a_key_in_a_header_that_is_not_read_is_logged_once() {
         let (log, _guard) = Log::start();
         let shop = Shop::open(layer).await;
         for _ in 0..2 {
-            shop.post(&[(name, "secret")], "").await;
+            shop.post(&[(name, "hunter2")], "").await;
         }
         assert_eq!(log.events("key_header_unread", &["WARN", "`key_headers`", name]).len(), expected, "{name}");
-        assert!(!log.text().contains("secret"));
+        assert!(!log.text().contains("hunter2"));
     }
 }
 
