@@ -4,11 +4,11 @@ use std::future::pending;
 
 use futures_util::future::{join_all, try_join};
 use http::StatusCode;
-use support::calls::{id, kept};
+use support::calls::kept;
 use tokio::sync::oneshot;
-use tower_idempotency::{Once, Receipt, StepError};
+use tower_idempotency::{OnAbandoned, Once, Receipt, StepError};
 
-use super::app::{Shop, charge, charge_and_fail};
+use super::app::{Shop, charge, charge_and_fail, send};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_committed_transaction_never_runs_again() {
@@ -47,7 +47,8 @@ async fn an_error_before_the_statement_is_an_ordinary_response() {
             assert_eq!(shop.post(key, decline).await, status);
         }
         assert!(kept(&shop.store, "402").await.is_some());
-        assert_eq!(shop.store.lookup(&id("503")).await.unwrap(), None);
+        assert_eq!(shop.post("503", charge).await, 200);
+        assert_eq!(shop.charges().await, ["503"]);
     }
 }
 
@@ -58,7 +59,8 @@ async fn a_late_run_does_not_store_its_refusal_over_the_commit_of_another() {
             let declined =
                 attempt.commit_once("charge", async |_| Err::<String, _>(StatusCode::PAYMENT_REQUIRED)).await;
             shop.end_lease("k").await;
-            assert_eq!(shop.post("k", charge_and_fail).await, 503);
+            let rerunning = shop.layer().on_abandoned(OnAbandoned::Rerun);
+            assert_eq!(send(rerunning, "k", |attempt| charge_and_fail(shop, attempt)).await, 503);
             declined
         });
         assert_eq!((late.await, shop.post("k", charge).await), (409, 200));

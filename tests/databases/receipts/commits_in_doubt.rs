@@ -247,29 +247,29 @@ async fn a_receipt_that_overrides_an_error_is_logged() {
 
 /// A handler that decides within a step, and the same handler without that step. The seat is free from the second attempt on.
 #[tokio::test]
-async fn a_refund_stays_final_if_a_step_keeps_the_decision_and_is_logged_otherwise() {
+async fn no_transaction_commits_after_its_refund_whether_or_not_a_step_keeps_the_decision() {
     let shop = Shop::any().await;
-    let (log, _guard) = Log::start();
-    for (key, retry, warnings) in [("decided", 410, 0), ("undecided", 201, 1)] {
+    // An attempt whose transaction was rejected has no final response.
+    for (key, retry) in [("decided", 410), ("undecided", 503)] {
         let handler = move |shop: Shop, attempt: Attempt| async move {
             let book = async {
                 if attempt.is_rerun() {
-                    charge(shop, attempt.clone()).await;
+                    let charged = attempt.commit_once("charge", |receipt| shop.charge(key, receipt)).await;
+                    assert!(matches!(charged, Err(StepError::Changed(why)) if why.contains("refund")));
                 } else {
                     drop(lose_statement(&attempt).await);
                 }
-                Ok::<_, ()>(attempt.is_rerun())
+                Ok::<_, ()>(())
             };
-            let is_booked =
-                if key == "decided" { attempt.step("decide", |_| book).await.ok() } else { book.await.ok() };
-            if is_booked.unwrap() {
-                return StatusCode::CREATED;
+            if key == "decided" {
+                attempt.step("decide", |_| book).await.unwrap()
+            } else {
+                book.await.unwrap()
             }
             attempt.step("refund", async |_| Ok::<_, ()>(())).await.unwrap();
             if attempt.is_rerun() { StatusCode::GONE } else { StatusCode::SERVICE_UNAVAILABLE }
         };
-        assert_eq!([shop.post(key, handler).await, shop.post(key, handler).await], [503, retry]);
-        assert_eq!(log.events("step_left_out", &["WARN", "refund"]).len(), warnings);
+        assert_eq!([shop.post(key, handler).await, shop.post(key, handler).await], [503, retry], "{key}");
     }
-    assert_eq!(shop.charges().await, ["undecided"]);
+    assert!(shop.charges().await.is_empty());
 }

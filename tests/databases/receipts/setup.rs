@@ -10,8 +10,8 @@ use support::{
     sql::{KINDS, Kind},
 };
 use tower_idempotency::{
-    Attempt, CachedStore, EncryptedStore, EncryptionKeys, MemoryStore, OnOutage, Once, OnceError, Receipt, StepError,
-    Store,
+    Attempt, CachedStore, EncryptedStore, EncryptionKeys, MemoryStore, OnOutage, Once, OnceError, Receipt, Rejection,
+    StepError, Store,
     store::StoreError,
     testing::{Fault, Faulty, Operation},
 };
@@ -24,10 +24,12 @@ where
     F: Future<Output = sqlx::Result<String>> + Send + 'static,
 {
     let once = Once::from(layer(Arc::new(store) as Arc<dyn Store>).on_outage(OnOutage::Proceed));
-    match once.key("tenant", "k").run(async |attempt| attempt.commit_once("charge", work).await).await {
+    let job = once.key("tenant", "k").run(async |attempt| attempt.commit_once("charge", work).await);
+    match job.detailed().await.map_err(|failure| (failure.error, failure.cause)) {
         Ok(ran) => ran.into_result(),
-        Err(OnceError::Failed(StepError::Store(error))) => told(&error),
-        Err(OnceError::Failed(error)) => error.to_string(),
+        Err((OnceError::Failed(StepError::Store(error)), _)) => told(&error),
+        Err((OnceError::Failed(error), _)) => error.to_string(),
+        Err((OnceError::Refused(Rejection::RecordDamaged), Some(cause))) => told(&cause),
         Err(other) => panic!("{other:?}"),
     }
 }

@@ -253,7 +253,8 @@ async fn start_behind_a_proxy(database: &Database, limit: Duration) -> (Arc<App>
     let connections = PgPoolOptions::new().max_connections(10).acquire_timeout(2 * limit);
     let store = PostgresStore::new(connections.connect_lazy_with(options)).statement_time(limit);
     let pool = Arc::new(database.pool(2).await);
-    let app = App::with(pool, Arc::new(store), |layer| layer.lease(limit).store_timeout(limit)).await;
+    // A purge would send a `COMMIT` of its own.
+    let app = App::with(pool, Arc::new(store), |layer| layer.lease(limit).store_timeout(limit).without_purge()).await;
     (app, proxy)
 }
 
