@@ -4,6 +4,7 @@ mod ports;
 
 /// The program `idempotency`, as an operator runs it.
 mod cli {
+    mod blocked;
     mod commands;
     mod corrections;
     mod costs;
