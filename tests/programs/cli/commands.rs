@@ -212,7 +212,6 @@ async fn settles(program: &Program, store: impl Store) {
     let show = ["show", "pay-1", "--scope", SCOPE];
     let shown = program.says(&show);
     assert!(has_all(field(&shown, "step"), &["reserve", " finished"]) && !shown.contains("seat"), "{shown}");
-    assert!(field(&shown, "note").contains("resumable"), "{shown}");
     let show = [&show[..], &["--body"]].concat();
     program.refuses(&show, 3, &["response"]);
     let step = json!({ "name": "reserve", "is_finished": true, "result": "seat 7" });

@@ -2,12 +2,10 @@
 
 use std::{
     fs,
-    future::pending,
     sync::{Arc, Mutex},
     time::{Duration, SystemTime},
 };
 
-use futures_util::FutureExt;
 use serde_json::json;
 use tower_idempotency::{EncryptedStore, EncryptionKeys, OnAbandoned, Once, Ran, Store};
 
@@ -28,7 +26,7 @@ async fn only_interrupted_records_with_steps_are_half_done() {
         service.charge(key).await;
     }
     let begun = Once::new(store.clone()).key(SCOPE, "begun").run(async |attempt| {
-        assert!(attempt.step("charge", |_| pending::<Result<(), ()>>()).now_or_never().is_none());
+        attempt.step("charge", async |_| Err::<(), _>("timeout")).await.unwrap_err();
         Err::<(), ()>(())
     });
     begun.await.unwrap_err();

@@ -177,7 +177,9 @@ async fn keys_are_settled_and_released_after_the_encryption_key_of_their_steps_i
     program.refuses(&settle, 1, &["stored response"]);
     fs::write(&file, [2; 32]).unwrap();
     program.says(&settle);
-    assert_eq!(Service::start(with(2)).await.charge("paid").await.text(), "charged");
+    assert_eq!(program.says(&["show", "paid", "--scope", SCOPE, "--body"]), "charged");
+    // The service cannot compare a retry with the record, because the fingerprint depends on the lost key too.
+    assert_eq!(Service::start(with(2)).await.charge("paid").await.problem(), "record-damaged");
     program.refuses(&["release", "unpaid", "--scope", SCOPE, "--yes"], 3, &["--erase-steps"]);
     program.says(&["release", "unpaid", "--scope", SCOPE, "--yes", "--erase-steps"]);
     assert_eq!(store.lookup(&id(SCOPE, "unpaid")).await.unwrap(), None);

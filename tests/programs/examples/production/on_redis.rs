@@ -13,8 +13,6 @@ async fn open_store() -> anyhow::Result<RedisStore<ManagedRedis>> {
     Ok(store)
 }
 
-use std::time::Duration;
-
 use axum::http::Method;
 use tower_idempotency::{EncryptedStore, EncryptionKeys, IdempotencyLayer, Store};
 
@@ -23,13 +21,11 @@ type Idempotency<S> = IdempotencyLayer<EncryptedStore<S>>;
 fn idempotency<S: Store>(store: S, keys: EncryptionKeys) -> Idempotency<S> {
     IdempotencyLayer::new(EncryptedStore::new(store, keys))
         .recommended()
-        .keyed_fingerprint()
         .require_key()
         .methods([Method::POST, Method::PATCH, Method::PUT, Method::DELETE])
-        .lease(Duration::from_secs(180)) // Covers a database failover of 90 s.
-        .wait(Duration::from_secs(25))
-        .response_time(Duration::from_secs(5))
 }
+
+use std::time::Duration;
 
 use axum::{Router, http::StatusCode, routing::post};
 use tower_http::timeout::TimeoutLayer;

@@ -93,7 +93,7 @@ async fn a_note_whose_client_disconnects_is_written_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_crash_blocks_the_key_for_the_lease_and_then_lets_the_note_be_written_again() {
+async fn a_crash_blocks_the_key_and_its_note_is_not_written_again() {
     let service = Service::start(&postgres::schema().await, &[]).await;
     let (request, lock) = service.hold("k", Moment::Commit).await;
     kill(Pid::from_raw(service.first.running.process.id().cast_signed()), Signal::SIGKILL).unwrap();
@@ -106,9 +106,11 @@ async fn a_crash_blocks_the_key_for_the_lease_and_then_lets_the_note_be_written_
     let store = RedisStore::connect(service.redis.url()).await.unwrap();
     let id = RecordId::new("user/1".into(), IdempotencyKey::new("k").unwrap());
     let state = store.lookup(&id).await.unwrap().unwrap().state;
-    assert!(matches!(state, State::InFlight { lease_left } if (90..=180).contains(&lease_left.as_secs())), "{state:?}");
+    assert!(matches!(state, State::InFlight { lease_left } if lease_left.as_secs() <= 30), "{state:?}");
     end_lease_of(&store, &id).await;
-    assert_eq!(service.retry("k").await, (201, false, 2));
+    let retry = async || Some(service.second.send_once("anna", "k", "k").await).filter(|retry| retry.status == 409);
+    assert_eq!(until("the retry is rejected", retry).await.problem(), "outcome-unknown");
+    assert_eq!(notes(&service.pool, "k").await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -82,12 +82,14 @@ async fn serve(setup: Setup, store: Arc<dyn Store>, seats: Box<dyn Seats>) {
         .scope_from((), |User(id)| id)
         .recover_from("order", move |attempt, order| fulfil(attempt, shop, order))
         .recover_after(Duration::from_millis(100));
+    // By default, the outer layer would block a retry that only the inner layer knows to be safe.
+    let outer = plain().on_abandoned(OnAbandoned::Rerun);
     let app = Router::new().route("/tickets", post(buy));
     let app = match setup {
         Setup::Readme | Setup::TwoPools => app.route_layer(layer),
         Setup::Refuse => app.route_layer(layer.on_abandoned(OnAbandoned::Refuse)),
-        Setup::BehindSameScope => app.route_layer(layer).route_layer(plain().scope_from((), |User(id)| id)),
-        Setup::BehindNoScope => app.route_layer(layer).route_layer(plain()),
+        Setup::BehindSameScope => app.route_layer(layer).route_layer(outer.scope_from((), |User(id)| id)),
+        Setup::BehindNoScope => app.route_layer(layer).route_layer(outer),
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     println!("\nlistening on http://{}", listener.local_addr().unwrap());
