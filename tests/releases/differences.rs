@@ -34,15 +34,61 @@ struct Accepted {
 enum Change {
     /// `trigger` is a part of the event with which the feature takes effect. Both transcripts have to agree until then.
     Behaviour { feature: &'static str, trigger: &'static str },
-    /// The log gains or loses this event code.
-    Code(&'static str),
+    /// The new build logs `code` when the feature takes effect. Both transcripts have to agree until then.
+    Logged { feature: &'static str, code: &'static str },
+    /// The log gains this event code, in scenarios whose description has each of these parts.
+    NewCode { code: &'static str, parts: &'static [&'static str] },
+    /// The same for a code that the log loses.
+    LostCode { code: &'static str, parts: &'static [&'static str] },
     /// A feature makes a warning repeat, or no longer repeat, so the log gains or loses `warnings_left_out`.
     Repeats { feature: &'static str },
-    /// A feature needs more store calls, or more records.
-    Cost { feature: &'static str, aspect: Aspect },
+    /// A feature needs more store calls, or more records, in scenarios whose description has each of these parts.
+    Cost { feature: &'static str, parts: &'static [&'static str], aspect: Aspect },
 }
 
-const ACCEPTED: &[Accepted] = &[];
+const BARE: &str = "has_bare_layer: true";
+const WEBHOOK: &str = "front: Webhook";
+const DEFAULT_POLICY: &str = "default policy";
+
+/// `differential/upgrade.rs` gives 0.1.16 the other new defaults as options.
+const ACCEPTED: &[Accepted] = &[
+    since_0_1_16(Change::Logged { feature: DEFAULT_POLICY, code: "retry_blocked" }, "`outcome-unknown`"),
+    // Such a retry does not take over the record before it has read the receipts.
+    since_0_1_16(Change::Behaviour { feature: DEFAULT_POLICY, trigger: "store-unavailable" }, "`outcome-unknown`"),
+    // The mark that allows a rerun is written again, together with the run's decisions.
+    since_0_1_16(
+        Change::Behaviour { feature: DEFAULT_POLICY, trigger: "the write that ends a lease meets the outage" },
+        "`outcome-unknown`",
+    ),
+    // The record of a failed claim would block its key, so its release is repeated for longer than a lease.
+    since_0_1_16(
+        Change::Cost { feature: DEFAULT_POLICY, parts: &["Outage("], aspect: Aspect::MoreCalls },
+        "`outcome-unknown`",
+    ),
+    since_0_1_16(
+        Change::NewCode { code: "inner_options_ignored", parts: &["stack: Some", "has_default_policy: true"] },
+        "`outcome-unknown`",
+    ),
+    since_0_1_16(Change::Behaviour { feature: "401 without corrections", trigger: "does not know its caller" }, "401"),
+    since_0_1_16(Change::Logged { feature: "retry after hours", code: "step_too_old" }, "`repeat_steps_for`"),
+    since_0_1_16(Change::NewCode { code: "run_abandoned", parts: &[BARE, "status: Some(503)"] }, "503"),
+    // Each rerun reads the earlier steps before its work, as under `recommended`.
+    since_0_1_16(
+        Change::Cost { feature: "failure of a plain nested run", parts: &[], aspect: Aspect::MoreCalls },
+        "`recommended`",
+    ),
+    since_0_1_16(Change::NewCode { code: "cookie_not_replayed", parts: &[BARE, "set-cookie"] }, "warning"),
+    since_0_1_16(Change::NewCode { code: "duplicate_rejected", parts: &[BARE] }, "warning"),
+    since_0_1_16(Change::NewCode { code: "key_missing", parts: &[BARE, "key: None"] }, "warning"),
+    since_0_1_16(Change::NewCode { code: "only_status_stored", parts: &[BARE] }, "warning"),
+    since_0_1_16(Change::NewCode { code: "server_error_stored", parts: &[BARE] }, "warning"),
+    since_0_1_16(Change::NewCode { code: "webhook_id_reused", parts: &[WEBHOOK] }, "`webhook_id_reused`"),
+    since_0_1_16(Change::LostCode { code: "key_missing", parts: &[WEBHOOK] }, "webhook"),
+];
+
+const fn since_0_1_16(change: Change, changelog: &'static str) -> Accepted {
+    Accepted { release: "0.1.16", change, changelog }
+}
 
 /// In what a scenario differs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,7 +131,8 @@ struct Transcript {
 
 #[derive(Debug, Clone, Deserialize)]
 struct Costs {
-    codes: BTreeSet<String>,
+    /// The millisecond in which each code is first logged.
+    codes: BTreeMap<String, u64>,
     calls: usize,
     /// The records at the peak.
     records: Vec<String>,
@@ -111,7 +158,7 @@ fn the_previous_release_and_this_version_behave_alike_in_generated_scenarios() {
     let pairs = builds.run(&[seeds.as_deref().unwrap_or(SEEDS).to_owned()]);
     let count = pairs.len();
     let is_measured =
-        |(_, new): &(_, Transcript)| new.costs.codes.contains("store_call_failed") && new.costs.records.len() > 2;
+        |(_, new): &(_, Transcript)| new.costs.codes.contains_key("store_call_failed") && new.costs.records.len() > 2;
     assert!(seeds.is_some() || pairs.iter().any(is_measured), "no scenario has costs");
     let occurs = |part: &&str| pairs.iter().any(|(_, new)| new.events.iter().any(|event| event.contains(part)));
     let missing = Vec::from_iter(EVENTS.into_iter().filter(|part| seeds.is_none() && !occurs(part)));
@@ -143,13 +190,23 @@ fn each_accepted_difference_is_in_the_changelog_of_the_next_version() {
 impl Accepted {
     fn explains(&self, difference: &Difference) -> bool {
         let depends_on = |feature: &str| difference.causes.iter().any(|cause| cause == feature);
+        let has = |parts: &[&str]| parts.iter().all(|part| difference.new.program.contains(part));
+        let logged = &difference.new.costs.codes;
         match (&self.change, &difference.aspect) {
             (Change::Behaviour { feature, trigger }, Aspect::Behaviour) => {
                 difference.common_events().iter().any(|event| event.contains(trigger)) && depends_on(feature)
             }
-            (Change::Code(accepted), Aspect::Code(code)) => accepted == code,
+            (Change::Logged { feature, code }, Aspect::Behaviour) => {
+                logged.get(*code).is_some_and(|time| *time <= difference.time()) && depends_on(feature)
+            }
+            (Change::NewCode { code, parts }, Aspect::Code(actual)) => {
+                code == actual && logged.contains_key(actual) && has(parts)
+            }
+            (Change::LostCode { code, parts }, Aspect::Code(actual)) => {
+                code == actual && !logged.contains_key(actual) && has(parts)
+            }
             (Change::Repeats { feature }, Aspect::Code(code)) => code == LEFT_OUT && depends_on(feature),
-            (Change::Cost { feature, aspect }, actual) => aspect == actual && depends_on(feature),
+            (Change::Cost { feature, parts, aspect }, actual) => aspect == actual && has(parts) && depends_on(feature),
             _ => false,
         }
     }
@@ -160,7 +217,13 @@ fn aspects(old: &Transcript, new: &Transcript) -> Vec<Aspect> {
     if old.events != new.events {
         return vec![Aspect::Behaviour];
     }
-    let mut aspects = Vec::from_iter(old.costs.codes.symmetric_difference(&new.costs.codes).cloned().map(Aspect::Code));
+    let [old_codes, new_codes] = [old, new].map(|it| BTreeSet::from_iter(it.costs.codes.keys().cloned()));
+    let mut codes = Vec::from_iter(old_codes.symmetric_difference(&new_codes).cloned());
+    // A warning that only one build has can repeat, and is a difference by itself.
+    if codes.len() > 1 {
+        codes.retain(|code| code != LEFT_OUT);
+    }
+    let mut aspects = Vec::from_iter(codes.into_iter().map(Aspect::Code));
     aspects.extend((new.costs.calls > old.costs.calls).then_some(Aspect::MoreCalls));
     aspects.extend((new.costs.records.len() > old.costs.records.len()).then_some(Aspect::MoreRecords));
     aspects
@@ -209,6 +272,12 @@ impl Difference {
     fn common_events(&self) -> &[String] {
         let length = self.old.events.iter().zip(&self.new.events).take_while(|(old, new)| old == new).count();
         &self.new.events[..length]
+    }
+
+    /// Returns the millisecond of the first event that only one build has.
+    fn time(&self) -> u64 {
+        let next = [&self.old, &self.new].into_iter().filter_map(|it| it.events.get(self.common_events().len()));
+        next.map(|event| event.split_whitespace().next().unwrap().parse().unwrap()).min().unwrap()
     }
 }
 

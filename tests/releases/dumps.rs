@@ -94,7 +94,7 @@ pub(super) fn sql_stores() -> impl Iterator<Item = &'static str> {
     STORES.iter().copied().filter(|store| *store != "redis")
 }
 
-/// Removes the times at which steps began from a step list, which ends the bytes.
+/// Removes the times at which steps began, and the hash of the random token, from a step list, which ends the bytes.
 fn without_times(bytes: &[u8]) -> Vec<u8> {
     const FIRST_NAME_AT: usize = 22;
     let Some(name) = bytes.windows(13).position(|name| name == b"steps-version") else { return bytes.to_vec() };
@@ -106,6 +106,9 @@ fn without_times(bytes: &[u8]) -> Vec<u8> {
     let mut steps = steps.to_response().unwrap();
     if let Some(notes) = steps.headers_mut().get_mut("steps-notes") {
         *notes = HeaderValue::try_from(notes.to_str().unwrap().replace(char::is_numeric, "")).unwrap();
+    }
+    if let Some(mark) = steps.headers_mut().get_mut("steps-end") {
+        *mark = HeaderValue::try_from(mark.to_str().unwrap().replace(|it: char| it.is_ascii_hexdigit(), "0")).unwrap();
     }
     [before, StoredResponse::of(&steps).as_encoded()].concat()
 }

@@ -7,7 +7,7 @@ use support::calls::until;
 use super::{
     dumps::{Database, STORES},
     orders::{Order, assert_replays, describe, report},
-    program::{Instance, SHOP, add_golden, built_release, read_golden, released, releases_since},
+    program::{Instance, SHOP, add_golden, read_golden, released, releases_since, to_dump},
 };
 
 /// Where the first attempt hangs, what an operator then does, and who has made which result in the end.
@@ -130,9 +130,9 @@ async fn the_previous_release_and_this_version_both_call_the_function_for_receip
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
-    let release = built_release();
+    let (release, program) = to_dump("shop", SHOP);
     for store in STORES {
-        let (database, program) = (Database::empty(store).await, released("shop"));
+        let database = Database::empty(store).await;
         let keys = kill(start(&program, &database), &all_cases()).await;
         operate(&start(&program, &database), &STUCK, &keys).await;
         let keys = serde_json::to_string_pretty(&keys).unwrap() + "\n";

@@ -2,7 +2,8 @@
 //! programs that these tests start.
 //!
 //! `versions.txt` lists the versions, oldest first. A released version has its commit, and then the name of its folder in
-//! `tests/golden` if it has golden data. That data is opened on each store whose feature is enabled.
+//! `tests/golden` if it has golden data. That data is opened on each store whose feature is enabled. A stored format that
+//! no release has yet is named in `program.rs`.
 //!
 //! A test with `previous_release` in its name runs that release alongside the current source, so
 //! `scripts/check-releases` has to build it first. Older releases are tested only through their dumps.
@@ -13,6 +14,7 @@ mod dumps;
 mod orders;
 mod program;
 
+mod defaults;
 #[cfg(feature = "full")]
 mod differences;
 mod forms;

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use http::Request;
 use support::sockets::Answer;
 
-use super::program::{Instance, has_receipts, releases_after, releases_since};
+use super::{
+    defaults::TENANT,
+    program::{Instance, has_receipts, is_since},
+};
 
 /// The first response to each order, by its key.
 pub(super) type Responses = BTreeMap<String, String>;
@@ -49,7 +52,7 @@ impl Order {
             }
             orders.push(Self::new("items receipts steps", "running"));
         }
-        if releases_since("0.1.3").contains(&release) {
+        if is_since(release, "0.1.3") {
             let keys = ["body-any", "form-key", "form-key multipart", "cookie-scope form-preset", "extracted-scope"];
             let work = ["scoped recommended", "recoverable", "encrypted recoverable", "commit-item items receipts"];
             for options in keys.into_iter().chain(work) {
@@ -61,19 +64,39 @@ impl Order {
                 .extend(["scoped", "scoped encrypted", "scoped items receipts"].map(|kind| Self::new(kind, "erased")));
             orders.extend([Self::new("status-only", "paid"), Self::new("recovering steps", "interrupted")]);
         }
-        if releases_since("0.1.4").contains(&release) {
+        if is_since(release, "0.1.4") {
             for kind in ["scoped", "scoped encrypted", "once scoped", "scoped refusing"] {
                 let options = format!("{kind} resumable items receipts");
                 orders.extend(["paid", "interrupted"].map(|ending| Self::new(&options, ending)));
             }
             orders.push(Self::new("finishing steps", "after-decision"));
         }
-        if releases_after("0.1.7").contains(&release) {
+        if is_since(release, "0.1.8") {
             for options in ["encrypted keyed steps", "scoped encrypted keyed resumable items receipts"] {
                 orders.extend(["paid", "interrupted"].map(|ending| Self::new(options, ending)));
             }
         }
+        if is_since(release, "0.2.0") {
+            for options in ["tenant", "encrypted tenant"] {
+                orders.push(Self::new(options, "paid"));
+                orders.push(Self::new(&format!("{options} steps"), "interrupted"));
+            }
+            for options in ["plain", "scoped encrypted"] {
+                orders.extend(["asks-for-rerun", "only-decided"].map(|ending| Self::new(options, ending)));
+            }
+        }
         orders
+    }
+
+    /// Returns whether this order's first run has broken off in a plain layer, without a step or a commit.
+    fn is_blocked(&self, release: &str) -> bool {
+        match self.ending {
+            "interrupted" => matches!(&*self.options, "plain" | "scoped"),
+            "only-decided" => true,
+            // Older releases have left a list without steps, as for a run that has begun its transaction.
+            "before-any-step" => is_since(release, "0.2.0"),
+            _ => false,
+        }
     }
 
     pub(super) fn key(&self) -> String {
@@ -132,6 +155,9 @@ impl Order {
         if !self.options.contains("anonymous") {
             headers.extend([("authorization", "Bearer alice"), ("cookie", "session=alice"), ("x-tenant", "alice")]);
         }
+        if shop.has_proxy || self.options.contains("tenant") {
+            headers.extend(TENANT);
+        }
         headers.extend(changed.iter().copied());
         headers.retain(|_, value| !value.is_empty());
         let path = if self.options.contains("once") { "once" } else { "charges?capture=true" };
@@ -149,11 +175,12 @@ pub(super) async fn place_all(release: &str, shop: &Instance) -> Responses {
         match order.ending {
             "running" => drop(order.leave_running(shop, &[("x-note", "first"), ("x-ending", "running")]).await),
             "too-large" => assert_eq!(order.first(shop).await.status, 201),
+            "asks-for-rerun" => assert_eq!(order.first(shop).await.status, 502),
             "erased" => {
                 assert_eq!(order.first(shop).await.status, 201);
                 assert_eq!(order.retry(shop, &[("x-operation", "erase")]).await.text(), "Done");
             }
-            "interrupted" | "in-first-step" | "before-any-step" | "name-twice" | "after-decision" => {
+            "interrupted" | "in-first-step" | "before-any-step" | "name-twice" | "after-decision" | "only-decided" => {
                 responses.insert(order.key(), report(&order.first(shop).await));
             }
             _ => drop(responses.insert(order.key(), describe(order.first(shop).await))),
@@ -180,8 +207,17 @@ pub(super) async fn retry_all(release: &str, first: &Responses, shop: &Instance,
             assert!(other.status == status && other.text().contains(code), "{key}: {other:?}");
         }
 
-        let retry = order.retry(shop, &[]).await;
+        let mut options = order.options.clone();
+        if order.is_blocked(release) {
+            if shop.is_todays_shop {
+                // Without a mark, nothing says that the run has ended.
+                assert_blocked(order.retry(shop, &[]).await, !is_since(release, "0.2.0"), &key);
+            }
+            options += " rerun";
+        }
+        let retry = order.retry(shop, &[("x-options", &options)]).await;
         match order.ending {
+            "asks-for-rerun" | "only-decided" => assert_eq!(report(&retry), "retry run 2", "{key}"),
             "running" | "after-decision" => assert_eq!(retry.problem(), "in-flight", "{key}"),
             "too-large" | "erased" => assert_eq!(retry.problem(), "not-replayable", "{key}"),
             "paid" if order.options == "status-only" => assert_eq!(retry.problem(), "not-replayable", "{key}"),
@@ -206,6 +242,12 @@ pub(super) async fn retry_all(release: &str, first: &Responses, shop: &Instance,
             _ => assert_replays(retry, &first[&key]),
         }
     }
+}
+
+#[track_caller]
+pub(super) fn assert_blocked(mut retry: Answer, is_temporary: bool, key: &str) {
+    assert_eq!(retry.headers.remove("retry-after").is_some(), is_temporary, "{key}: {retry:?}");
+    assert_eq!(retry.problem(), "outcome-unknown", "{key}");
 }
 
 /// Returns the sorted bookings that exist when each order of a release has been retried: each of them once.

@@ -7,10 +7,11 @@ use support::sockets::{Answer, Http, Version};
 use super::{
     dumps::{Database, sql_stores},
     orders::{assert_replays, describe},
-    program::{Instance, add_golden, built_release, read_golden, released, releases},
+    program::{Instance, add_golden, read_golden, released, releases, to_dump},
 };
 
 const PAYMENTS: &str = env!("CARGO_BIN_EXE_payments");
+const ACCOUNT: Option<&str> = Some("Bearer sk_anna");
 
 #[tokio::test]
 async fn the_example_replays_the_payments_of_each_release_and_takes_new_ones() {
@@ -38,7 +39,7 @@ async fn the_example_replays_the_payments_of_each_release_and_takes_new_ones() {
     }
 }
 
-/// The example runs in transactional mode.
+/// The example runs in transactional mode. Only its accounts have a scope, which a gradual deployment needs.
 #[tokio::test]
 #[ignore = "needs scripts/check-releases"]
 async fn the_previous_release_shares_its_payments_in_both_directions() {
@@ -46,11 +47,13 @@ async fn the_previous_release_shares_its_payments_in_both_directions() {
         let database = Database::empty(store).await;
         let both = [PAYMENTS, &released("payments")].map(|program| start(program, &database));
         for number in 0..2 {
-            let first = describe(pay(&both[number], number).await);
-            assert_replays(pay(&both[1 - number], number).await, &first);
+            let first = describe(pay_as(&both[number], number, ACCOUNT).await);
+            assert_replays(pay_as(&both[1 - number], number, ACCOUNT).await, &first);
         }
+        let of_guest = describe(pay(&both[1], 2).await);
+        assert_replays(pay(&both[0], 2).await, &of_guest);
         for example in &both {
-            assert_eq!(get(example, "/v1/charges").await.as_array().unwrap().len(), 2);
+            assert_eq!(get(example, "/v1/charges").await.as_array().unwrap().len(), 3);
         }
     }
 }
@@ -58,10 +61,10 @@ async fn the_previous_release_shares_its_payments_in_both_directions() {
 #[tokio::test]
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
-    let release = built_release();
+    let (release, program) = to_dump("payments", PAYMENTS);
     for store in sql_stores() {
         let database = Database::empty(store).await;
-        let example = start(&released("payments"), &database);
+        let example = start(&program, &database);
         let responses = [pay(&example, 0).await, pay(&example, 1).await, pay(&example, 2).await];
         assert!(responses.iter().all(|response| response.status == 201), "{responses:?}");
         let seen = json!([responses.map(describe), get(&example, "/v1/charges").await]);
@@ -76,10 +79,15 @@ fn start(program: &str, database: &Database) -> Instance {
 }
 
 async fn pay(example: &Instance, number: usize) -> Answer {
+    pay_as(example, number, None).await
+}
+
+async fn pay_as(example: &Instance, number: usize, credentials: Option<&str>) -> Answer {
     let order = json!({ "amount": 1999 + number, "currency": "EUR", "customer_id": "cus_'7\"" });
     let request = Request::post(format!("{}/v1/charges", example.url))
         .header("idempotency-key", format!("payment-{number}"))
         .header("content-type", "application/json");
+    let request = credentials.into_iter().fold(request, |head, value| head.header("authorization", value));
     Http::new(Version::Http1).send(request.body(order.to_string().into()).unwrap()).await.unwrap()
 }
 

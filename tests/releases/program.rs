@@ -10,18 +10,30 @@ use support::{
 
 pub(super) const SHOP: &str = env!("CARGO_BIN_EXE_shop");
 
+/// The next version and its folder in `tests/golden`, if it has a new stored format. Its line in `versions.txt` replaces
+/// this.
+const UNRELEASED: Option<Release> = Some(Release { version: "0.2.0", golden: Some("0.2.0") });
+
 /// A process that serves HTTP. It is killed as by `kill -9` when this is dropped.
 pub(super) struct Instance {
     pub(super) running: Running,
     pub(super) url: String,
     /// One connection for all orders, because a handshake costs more than most of them.
     pub(super) http: Http,
+    pub(super) is_todays_shop: bool,
+    /// Whether each order gets a domain and a header that names a tenant.
+    pub(super) has_proxy: bool,
 }
 
 impl Instance {
     pub(super) fn start(program: &str, arguments: &[&str]) -> Self {
         let running = Running::start_quietly(Command::new(program).args(arguments));
-        Self { url: running.url(), running, http: Http::new(Version::Http2) }
+        let http = Http::new(Version::Http2);
+        Self { url: running.url(), running, http, is_todays_shop: program == SHOP, has_proxy: false }
+    }
+
+    pub(super) fn behind_proxy(self) -> Self {
+        Self { has_proxy: true, ..self }
     }
 }
 
@@ -41,6 +53,19 @@ pub(super) fn versions() -> Vec<Release> {
     include_str!("versions.txt").lines().map(release).collect()
 }
 
+fn versions_and_next() -> Vec<Release> {
+    versions().into_iter().chain(unreleased()).collect()
+}
+
+fn unreleased() -> Option<Release> {
+    UNRELEASED.filter(|next| versions().iter().all(|release| release.version != next.version))
+}
+
+/// Returns the version whose golden data `scripts/check-releases --dump` writes, and the path of its program.
+pub(super) fn to_dump(name: &str, todays: &str) -> (&'static str, String) {
+    unreleased().map_or_else(|| (built_release(), released(name)), |next| (next.version, todays.to_owned()))
+}
+
 /// Returns the release that `scripts/check-releases` has built.
 pub(super) fn built_release() -> &'static str {
     env::var("TOWER_IDEMPOTENCY_RELEASE").expect("set by scripts/check-releases").leak()
@@ -48,7 +73,7 @@ pub(super) fn built_release() -> &'static str {
 
 /// Returns the releases that have golden data, oldest first.
 pub(super) fn releases() -> impl Iterator<Item = &'static str> {
-    versions().into_iter().filter(|release| release.golden.is_some()).map(|release| release.version)
+    versions_and_next().into_iter().filter(|release| release.golden.is_some()).map(|release| release.version)
 }
 
 /// Returns those of [`releases`] from this one on.
@@ -65,8 +90,9 @@ pub(super) fn has_receipts(release: &str) -> bool {
     is_since(release, "0.1.2")
 }
 
-fn is_since(version: &str, first: &str) -> bool {
-    let position = |wanted| versions().iter().position(|it| it.version == wanted).expect("versions.txt has it");
+pub(super) fn is_since(version: &str, first: &str) -> bool {
+    let position =
+        |wanted| versions_and_next().iter().position(|it| it.version == wanted).expect("versions.txt has it");
     position(version) >= position(first)
 }
 
@@ -90,6 +116,6 @@ pub(super) fn add_golden(release: &str, name: &str, text: &str) {
 }
 
 fn golden(release: &str, name: &str) -> PathBuf {
-    let folder = versions().iter().find(|it| it.version == release).and_then(|it| it.golden);
+    let folder = versions_and_next().iter().find(|it| it.version == release).and_then(|it| it.golden);
     root().join("tests/golden").join(folder.expect("the release has golden data")).join(name)
 }

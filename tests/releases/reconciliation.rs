@@ -7,7 +7,7 @@ use support::calls::until;
 use super::{
     dumps::{Database, STORES},
     orders::{Order, report},
-    program::{Instance, SHOP, add_golden, built_release, read_golden, released, releases_after},
+    program::{Instance, SHOP, add_golden, read_golden, released, releases_after, to_dump},
 };
 
 /// The options of a payout whose charge fails, what happens next, and the start of its listing afterwards.
@@ -101,8 +101,8 @@ async fn add_missing_dumps() {
         let (database, lookups) = write(SHOP, store).await;
         assert_understood(&Database::load(store, &database.dump()).await, &lookups).await;
 
-        let release = built_release();
-        let (database, lookups) = write(&released("shop"), store).await;
+        let (release, program) = to_dump("shop", SHOP);
+        let (database, lookups) = write(&program, store).await;
         let lookups = serde_json::to_string_pretty(&lookups).unwrap() + "\n";
         add_golden(release, &format!("payouts-{store}.dump"), &database.dump());
         add_golden(release, &format!("payouts-{store}.json"), &lookups);

@@ -16,7 +16,8 @@ use super::{
     dumps::{Database, STORES},
     orders::{Order, bookings, place_all, report, retry_all},
     program::{
-        Instance, SHOP, add_golden, built_release, has_receipts, read_golden, released, releases, releases_since,
+        Instance, SHOP, add_golden, built_release, has_receipts, is_since, read_golden, released, releases,
+        releases_since, to_dump,
     },
 };
 
@@ -52,7 +53,7 @@ async fn new_records_have_the_bytes_of_the_newest_golden_data() {
         let shop = start_and_migrate(SHOP, release, &new);
         place_all(release, &shop).await;
         let (old, new) = (old.records().await, new.records().await);
-        assert_eq!((old.len(), new.len()), (91, 91));
+        assert_eq!((old.len(), new.len()), (99, 99));
         // Encrypted records have a random nonce.
         for (old, new) in old.iter().zip(&new).filter(|(old, _)| !old.contains("encrypted")) {
             assert_eq!(new, old);
@@ -164,10 +165,11 @@ async fn a_takeover_sends_the_same_step_keys_whichever_release_has_written_the_r
     let order = Order::new("plain", "interrupted");
     for store in STORES {
         let mut results = Vec::new();
-        for release in releases() {
+        for release in releases().filter(|release| !is_since(release, "0.2.0")) {
             let database = load(release, store).await;
-            let shop = Instance::start(SHOP, &[&database.url()]);
-            let run = report(&order.retry(&shop, &[("x-options", "steps"), ("x-ending", "interrupted")]).await);
+            // A record of 0.1.0 has had no steps, and its takeover gives it the fingerprint of today's options.
+            let shop = Instance::start(SHOP, &[&database.url(), if release == "0.1.0" { "--bytes" } else { "" }]);
+            let run = report(&order.retry(&shop, &[("x-options", "rerun steps"), ("x-ending", "interrupted")]).await);
             assert!(run.starts_with("retry run 2, charge retry "), "{run}");
             assert_eq!(order.retry(&shop, &[("cookie", "session=bob")]).await.problem(), "key-reused");
             results.push(run);
@@ -176,7 +178,8 @@ async fn a_takeover_sends_the_same_step_keys_whichever_release_has_written_the_r
     }
 }
 
-/// Each version finishes the runs that the other one interrupted after steps, items and receipts.
+/// Each version finishes the runs that the other one interrupted after steps, items and receipts. Both compare
+/// bytes where 0.1 did.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
 async fn the_previous_release_shares_a_store_in_both_directions() {
@@ -186,7 +189,8 @@ async fn the_previous_release_shares_a_store_in_both_directions() {
         for programs in [[&old, SHOP], [SHOP, &old]] {
             let database = Database::empty(store).await;
             println!("{} writes first", programs[0]);
-            let shops = programs.map(|program| start_and_migrate(program, release, &database));
+            let shops =
+                programs.map(|it| Instance::start(it, &[&database.url(), "--migrate", "--receipts", "--bytes"]));
             let first = place_all(release, &shops[0]).await;
             retry_all(release, &first, &shops[1], &shops[0]).await;
             assert_booked_once(release, &database).await;
@@ -200,12 +204,26 @@ async fn the_previous_release_shares_a_store_in_both_directions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases --dump"]
-async fn add_missing_dumps() {
+#[ignore = "needs scripts/check-releases"]
+async fn the_defaults_continue_each_record_of_the_previous_release() {
     let release = built_release();
     for store in STORES {
         let database = Database::empty(store).await;
-        let shop = start_and_migrate(&released("shop"), release, &database);
+        let start = |program: &str| start_and_migrate(program, release, &database).behind_proxy();
+        let first = place_all(release, &start(&released("shop"))).await;
+        let shop = start(SHOP);
+        retry_all(release, &first, &shop, &shop).await;
+        assert_booked_once(release, &database).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases --dump"]
+async fn add_missing_dumps() {
+    let (release, program) = to_dump("shop", SHOP);
+    for store in STORES {
+        let database = Database::empty(store).await;
+        let shop = start_and_migrate(&program, release, &database);
         let responses = serde_json::to_string_pretty(&place_all(release, &shop).await).unwrap() + "\n";
         drop(shop);
         add_golden(release, &format!("shop-{store}.dump"), &database.dump());
@@ -252,7 +270,7 @@ fn start_and_migrate(program: &str, release: &str, database: &Database) -> Insta
     Instance::start(program, &[&database.url(), "--migrate", if has_receipts(release) { "--receipts" } else { "" }])
 }
 
-async fn load(release: &str, store: &str) -> Database {
+pub(super) async fn load(release: &str, store: &str) -> Database {
     Database::load(store, &read_golden(release, &format!("shop-{store}.dump"))).await
 }
 

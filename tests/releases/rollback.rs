@@ -1,4 +1,6 @@
 //! Checks what `CHANGELOG.md` says about rolling back, by running the previous release.
+//!
+//! Today's shop compares bytes where 0.1 did, as a service does that deploys gradually.
 
 use std::process::Command;
 
@@ -7,7 +9,7 @@ use support::{calls::until, sockets::Answer};
 
 use super::{
     dumps::{Database, STORES},
-    orders::{Order, assert_replays, bookings_of, describe, report},
+    orders::{Order, assert_blocked, assert_replays, bookings_of, describe, report},
     program::{Instance, SHOP, released},
 };
 
@@ -201,6 +203,66 @@ async fn the_previous_release_shares_a_table_with_keyed_fingerprints_and_no_step
     }
 }
 
+/// The last two have fingerprints that this version keys by default.
+const SCOPED: [&str; 4] = ["scoped", "scoped recommended", "scoped encrypted", "scoped encrypted recommended"];
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn with_a_scope_the_previous_release_shares_responses_and_step_keys_whatever_the_domain() {
+    for store in STORES {
+        let (_database, new, old) = both_versions(store).await;
+        let shops = [new.behind_proxy(), old.behind_proxy()];
+        for (options, first) in SCOPED.into_iter().flat_map(|options| [(options, 0), (options, 1)]) {
+            let (one, other) = (&shops[first], &shops[1 - first]);
+            let order = Order::new(&format!("{options} steps {first}"), "interrupted");
+            let steps = report(&order.first(one).await).replace("first run 1", "");
+            assert_eq!(
+                report(&order.retry(other, &[("x-ending", "interrupted")]).await),
+                format!("retry run 2{steps}")
+            );
+            let last = order.retry(one, &[]).await;
+            assert_eq!(report(&last), format!("retry run 3{steps}"));
+            assert_replays(order.retry(other, &[]).await, &describe(last));
+        }
+    }
+}
+
+/// It has its own default, so it also repeats the runs that this version would block.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn the_previous_release_reruns_a_record_with_an_end_mark() {
+    for store in STORES {
+        let (_database, new, old) = both_versions(store).await;
+        for options in SCOPED {
+            for ending in ["asks-for-rerun", "interrupted", "only-decided"] {
+                let order = Order::new(options, ending);
+                order.first(&new).await;
+                let retry = order.retry(&old, &[]).await;
+                assert_eq!(report(&retry), "retry run 2", "{}", order.key());
+                assert_replays(order.retry(&new, &[]).await, &describe(retry));
+            }
+
+            // The mark that has allowed the second run does not allow a third.
+            let order = Order::new(&format!("{options} twice"), "asks-for-rerun");
+            order.first(&new).await;
+            assert_eq!(report(&order.retry(&old, &[("x-ending", "interrupted")]).await), "retry run 2");
+            assert_blocked(order.retry(&new, &[]).await, true, &order.key());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs scripts/check-releases"]
+async fn the_previous_release_rejects_the_retry_of_a_request_with_a_new_default_fingerprint() {
+    let (database, by_bytes, old) = both_versions("sqlite").await;
+    let by_meaning = Instance::start(SHOP, &[&database.url()]);
+    for (options, new) in [("plain", &by_meaning), ("scoped", &by_meaning), ("tenant", &by_bytes)] {
+        let order = Order::new(options, "paid");
+        assert_eq!(order.first(new).await.status, 201);
+        assert_eq!(order.retry(&old, &[]).await.problem(), "key-reused", "{options}");
+    }
+}
+
 /// Runs a command of today's CLI that has to succeed without a warning, and returns its output.
 fn cli(database: &Database, arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
@@ -216,7 +278,7 @@ async fn both_versions(store: &str) -> (Database, Instance, Instance) {
 }
 
 fn start(program: &str, database: &Database) -> Instance {
-    Instance::start(program, &[&database.url(), "--migrate", "--receipts", "--check"])
+    Instance::start(program, &[&database.url(), "--migrate", "--receipts", "--check", "--bytes"])
 }
 
 async fn assert_booked_once(database: &Database, orders: &[Order]) {

@@ -14,15 +14,15 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tower::ServiceExt;
 use tower_idempotency::{
-    Attempt, Fingerprint, Fingerprinter, IdempotencyKey, IdempotencyLayer, KeySource, MemoryStore, Once, Scope, Store,
-    StoredResponse,
+    Attempt, EncryptedStore, EncryptionKeys, Fingerprint, Fingerprinter, IdempotencyKey, IdempotencyLayer, KeySource,
+    MemoryStore, Once, Scope, Store, StoredResponse,
     store::{Record, RecordId, State},
 };
 
-use super::program::read_golden;
+use super::program::{add_golden, read_golden};
 
 type Headers = &'static [(&'static str, &'static str)];
-type Layer = IdempotencyLayer<Arc<MemoryStore>>;
+type Layer = IdempotencyLayer<Arc<dyn Store>>;
 type SetUp = fn(Layer) -> Layer;
 
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -55,15 +55,30 @@ const HEADERS: &str = "x-account x-auth x-cert x-client-id x-consumer x-credenti
     x-password x-principal x-secret x-session x-tenant x-token x-user x-csrf-token user-agent date host accept origin \
     traceparent signature x-request-id x-forwarded-for content-encoding";
 
+/// The name, target and headers of requests that differ in their tenant. Equal values show what does not count.
+const CALLERS: &[(&str, &str, Headers)] = &[
+    ("nobody", "/charges", &[JSON]),
+    ("address", "/charges", &[JSON, ("host", "10.0.0.7:8080")]),
+    ("host", "/charges", &[JSON, ("host", "Anna.Example.com.:8443")]),
+    ("authority", "https://anna.example.com/charges", &[JSON]),
+    ("x-forwarded-host", "/charges", &[JSON, ("host", "a.internal"), ("x-forwarded-host", "anna.example.com, b.c")]),
+    ("forwarded", "/charges", &[JSON, ("host", "a.internal"), ("forwarded", "for=x;Host=\"anna.example.com\"")]),
+    ("all", "/charges", &[JSON, ("x-team", "b"), ("host", "bob.example.com"), ("cookie", "a=1"), ("org_id", "7")]),
+];
+
+/// A header for each word that names a tenant, and two that only contain such a word.
+const TENANT_HEADERS: &str = "x-company x-customer x-merchant x-org x-organisation x-organization x-project x-shop \
+    x-team x-workspace x-steam x-shopping";
+
 #[tokio::test]
 async fn fingerprints_and_step_keys_of_requests_are_those_of_the_release() {
     let version = || HeaderName::from_static("api-version");
     let custom = Fingerprinter::custom(|_, body| Fingerprint::from_bytes(Sha256::digest(body).into()));
     let modes = [
-        ("raw", Fingerprinter::new()),
-        ("headers", Fingerprinter::new().header(version()).header(http::header::ACCEPT)),
-        ("canonical-json", Fingerprinter::new().canonical_json()),
-        ("multipart", Fingerprinter::new().multipart()),
+        ("raw", Fingerprinter::new().bytes()),
+        ("headers", Fingerprinter::new().bytes().header(version()).header(http::header::ACCEPT)),
+        ("canonical-json", Fingerprinter::new().bytes().canonical_json()),
+        ("multipart", Fingerprinter::new().bytes().multipart()),
         ("custom", custom.header(version())),
     ];
     let mut lines = Vec::new();
@@ -77,7 +92,7 @@ async fn fingerprints_and_step_keys_of_requests_are_those_of_the_release() {
     }
     for name in HEADERS.split(' ') {
         let request = Request::post("/charges").header(name, "a").body(Body::empty()).unwrap();
-        lines.push(format!("raw - {name} {}", values_of(request, Fingerprinter::new(), None).await));
+        lines.push(format!("raw - {name} {}", values_of(request, Fingerprinter::new().bytes(), None).await));
     }
     assert_golden(&lines, &read_golden("0.1.1", "requests.txt"));
 }
@@ -121,11 +136,14 @@ async fn semantic_fingerprints_are_those_of_0_1_2() {
 
 #[tokio::test]
 async fn scopes_keys_step_keys_and_stable_keys_of_senders_are_those_of_0_1_2() {
+    fn by_bytes(layer: Layer) -> Layer {
+        layer.fingerprint(Fingerprinter::new().bytes())
+    }
     let senders: [(_, SetUp); 6] = [
-        ("plain", |layer| layer),
-        ("header", |layer| layer.key_source(KeySource::header(HeaderName::from_static("idempotency-key")))),
-        ("json", |layer| layer.key_source(KeySource::json("/id"))),
-        ("json-fields", |layer| layer.key_source(KeySource::json_fields(["/id", "/data/a~1b"]))),
+        ("plain", by_bytes),
+        ("header", |layer| by_bytes(layer).key_source(KeySource::header(HeaderName::from_static("idempotency-key")))),
+        ("json", |layer| by_bytes(layer).key_source(KeySource::json("/id"))),
+        ("json-fields", |layer| by_bytes(layer).key_source(KeySource::json_fields(["/id", "/data/a~1b"]))),
         ("webhook", |layer| layer.webhook("gateway", KeySource::json("/id"), |_, _| true)),
         ("agentic-commerce", |layer| layer.agentic_commerce(|_| Some("agent é".into()))),
     ];
@@ -162,6 +180,57 @@ async fn stored_items_and_their_keys_are_those_of_0_1_2() {
     assert_golden(&lines, &read_golden("0.1.2", "items.txt"));
 }
 
+#[tokio::test]
+async fn default_fingerprints_step_keys_and_token_variants_are_those_of_0_2_0() {
+    assert_golden(&values_of_defaults().await, &read_golden("0.2.0", "defaults.txt"));
+}
+
+#[tokio::test]
+#[ignore = "needs scripts/check-releases --dump"]
+async fn add_missing_dumps() {
+    add_golden("0.2.0", "defaults.txt", &(values_of_defaults().await.join("\n") + "\n"));
+}
+
+async fn values_of_defaults() -> Vec<String> {
+    let keys = || EncryptionKeys::new(7, [0x5a; 32]);
+    let setups: [(_, SetUp); 4] = [
+        ("new", |layer| layer),
+        ("bytes", |layer| layer.fingerprint(Fingerprinter::new().bytes())),
+        ("scoped", |layer| layer.scope(|_| Some("shop".into()))),
+        ("resumable", |layer| layer.resumable().scope(|_| Some("shop".into()))),
+    ];
+    let mut lines = Vec::new();
+    for (setup, set_up) in setups {
+        for (name, target, headers) in CALLERS {
+            let sent = || request("POST", target, headers, r#"{ "b": 1.0, "a": "\u00e9" }"#);
+            lines.push(format!("{setup} {name} {}", marked(Arc::new(MemoryStore::new()), sent(), set_up).await));
+            let encrypted = Arc::new(EncryptedStore::new(MemoryStore::new(), keys()));
+            lines.push(format!("{setup} {name} encrypted {}", marked(encrypted, sent(), set_up).await));
+        }
+    }
+    for name in TENANT_HEADERS.split(' ') {
+        let sent = Request::post("/charges").header(name, "a").body(Body::empty()).unwrap();
+        lines.push(format!("new {name} {}", marked(Arc::new(MemoryStore::new()), sent, |layer| layer).await));
+    }
+    for body in [r#"{"id":"7","type":"paid"}"#, r#"{"id":"","type":"paid"}"#, r#"{"id":"","type":"paid","n":2}"#] {
+        let webhook = |layer: Layer| layer.webhook("gateway", KeySource::json_fields(["/id", "/type"]), |_, _| true);
+        let sent = request("POST", "/charges", &[JSON], body);
+        lines.push(format!("webhook {body} {}", marked(Arc::new(MemoryStore::new()), sent, webhook).await));
+    }
+    lines
+}
+
+/// Returns the key of a request, its stored fingerprint, the key of its step, and the variant of its token.
+async fn marked(store: Arc<dyn Store>, request: Request<Body>, set_up: SetUp) -> String {
+    let (attempt, values) = run_on(store.clone(), request, Box::new(set_up)).await;
+    let record = store.lookup(&RecordId::new(attempt.scope().clone(), attempt.key().clone())).await.unwrap().unwrap();
+    let variant = match record.token.as_uuid().as_bytes()[8] >> 5 {
+        0b100 | 0b101 => "unmarked".to_owned(),
+        bits => format!("{bits:03b}"),
+    };
+    format!("{:?} {values} {variant}", attempt.key().as_str())
+}
+
 /// Has a failed step, a plain one, and one within another. The first attempt fails after them.
 async fn order(attempt: Attempt) -> Result<serde_json::Value, ()> {
     attempt.step("declined", async |_| Err::<(), _>(())).await.unwrap_err();
@@ -185,8 +254,15 @@ async fn values_of(request: Request<Body>, fingerprinter: Fingerprinter, scope: 
 }
 
 /// Returns the attempt of a request, and a line with its stored fingerprint and the key of its step.
-async fn run(mut request: Request<Body>, set_up: Box<dyn FnOnce(Layer) -> Layer>) -> (Attempt, String) {
-    let store = Arc::new(MemoryStore::new());
+async fn run(request: Request<Body>, set_up: Box<dyn FnOnce(Layer) -> Layer>) -> (Attempt, String) {
+    run_on(Arc::new(MemoryStore::new()), request, set_up).await
+}
+
+async fn run_on(
+    store: Arc<dyn Store>,
+    mut request: Request<Body>,
+    set_up: Box<dyn FnOnce(Layer) -> Layer>,
+) -> (Attempt, String) {
     let layer = set_up(IdempotencyLayer::new(store.clone()));
     let seen = Arc::new(Mutex::new(None));
     let noted = seen.clone();

@@ -154,8 +154,6 @@ impl Client {
         let is_rejection = !head.headers.contains_key(RUN) && !head.headers.contains_key("idempotent-replayed");
         if is_rejection {
             WORDED_HEADERS.into_iter().for_each(|name| drop(head.headers.remove(name)));
-            // Versions up to 0.1.14 do not send it.
-            head.headers.remove("idempotency-rejection");
         }
         self.note(&format!("the status {} with {:?}", head.status.as_u16(), sorted(&head.headers)));
         self.read(body, is_rejection).await;

@@ -1,12 +1,13 @@
 //! What a scenario costs its operator: the codes in the log, the calls of the store, and the records at the peak.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     fmt::Debug,
     sync::{Arc, Mutex},
 };
 
 use serde::Serialize;
+use tokio::time::Instant;
 use tower_idempotency::store::{Filter, Summary};
 use tracing::{Event, Level, Subscriber, field::Field};
 use tracing_subscriber::{Layer, layer::Context};
@@ -15,15 +16,20 @@ use crate::store::Database;
 
 #[derive(Debug, Clone, Default, Serialize)]
 pub(crate) struct Costs {
-    codes: BTreeSet<String>,
+    /// The millisecond in which each code is first logged.
+    codes: BTreeMap<String, u128>,
     calls: usize,
     records: Vec<String>,
 }
 
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Meter(Arc<Mutex<Costs>>);
+#[derive(Debug, Clone)]
+pub(crate) struct Meter(Arc<Mutex<Costs>>, Instant);
 
 impl Meter {
+    pub(crate) fn new(start: Instant) -> Self {
+        Self(Arc::default(), start)
+    }
+
     pub(crate) fn count_call(&self) {
         self.0.lock().unwrap().calls += 1;
     }
@@ -49,8 +55,10 @@ impl<S: Subscriber> Layer<S> for Meter {
         // Operators see no debug events.
         if *event.metadata().level() <= Level::INFO {
             event.record(&mut |field: &Field, value: &dyn Debug| {
-                let code = (field.name() == "event").then(|| format!("{value:?}").replace('"', ""));
-                self.0.lock().unwrap().codes.extend(code);
+                if field.name() == "event" {
+                    let code = format!("{value:?}").replace('"', "");
+                    self.0.lock().unwrap().codes.entry(code).or_insert(self.1.elapsed().as_millis());
+                }
             });
         }
     }

@@ -14,6 +14,7 @@ mod response;
 mod scenario;
 mod service;
 mod store;
+mod upgrade;
 mod world;
 
 use std::{env, ops::Range, sync::Arc, time::Duration};

@@ -10,6 +10,7 @@ pub(crate) struct Program {
     pub(crate) nested_keys: Vec<String>,
     /// The nested keys that the handler forgets as a clean-up if it fails.
     pub(crate) cleaned_up: Vec<String>,
+    pub(crate) has_commits: bool,
 }
 
 #[derive(Debug)]
@@ -127,11 +128,16 @@ impl Generator<'_, '_> {
                 Kind::EnclosingItem
             }
         };
-        let work = Work {
+        self.program.has_commits |= matches!(kind, Kind::Commit | Kind::CommitWithBusinessError);
+        let mut work = Work {
             millis: self.dice.pick(&[1, 3, 10, 70, 900, 14_000]),
             failures: self.dice.maybe(35, &[0b1, 0b1, 0b10, 0b11, 0xFF]).unwrap_or(0),
             panics: self.dice.chance(10),
         };
+        let is_plain_once = matches!(kind, Kind::Nested { is_resumable: false, .. });
+        if is_plain_once && work.failures != 0 && !self.dice.allows("failure of a plain nested run") {
+            work.failures = 0;
+        }
         Node::Call(Call { name, kind, work, reaction: self.reaction(is_in_item), inner })
     }
 

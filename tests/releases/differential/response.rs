@@ -16,6 +16,9 @@ use crate::dice::Dice;
 /// The header by which a client recognizes the response of a handler.
 pub(crate) const RUN: &str = "x-run";
 
+/// The gRPC status that stands for a 401.
+const UNAUTHENTICATED: usize = 16;
+
 const HEADERS: [(&str, &str); 8] = [
     ("connection", "close"),
     ("content-length", "99"),
@@ -73,6 +76,12 @@ impl Reply {
     pub(crate) fn of(status: u16) -> Self {
         let content = Content::Text;
         Self { status: Some(status), outcome: None, is_status_only: false, header: None, grpc_code: None, content }
+    }
+
+    pub(crate) fn is_unauthenticated(self) -> bool {
+        self.status == Some(401)
+            || self.grpc_code == Some(UNAUTHENTICATED)
+            || matches!(self.content, Content::Stream { end: End::GrpcTrailer(UNAUTHENTICATED), .. })
     }
 
     pub(crate) fn build(self, run: usize) -> Option<Response<Body>> {

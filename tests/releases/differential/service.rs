@@ -16,6 +16,7 @@ use crate::{
     handler::{DECISION, Failure, Handler},
     program::Work,
     store::Connection,
+    upgrade,
     world::World,
 };
 
@@ -23,6 +24,8 @@ pub(crate) const SCOPE: &str = "shop";
 
 /// The scope of a layer that keeps records of its own around the one that is tested.
 pub(crate) const OUTER_SCOPE: &str = "proxy";
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
 
 pub(crate) type App = BoxCloneSyncService<Request<Body>, Response<Body>, &'static str>;
 type Idempotency = IdempotencyLayer<Connection>;
@@ -36,6 +39,12 @@ pub(crate) struct Setup {
     scope: ScopeSource,
     options: Vec<Setting>,
     stack: Option<Stack>,
+    /// Whether plain layers keep their default. Otherwise they ask for the reruns of 0.1.16.
+    pub(crate) has_default_policy: bool,
+    /// Whether any layer is neither recommended nor resumable.
+    has_bare_layer: bool,
+    /// Whether the recovery function of [`upgrade::with_step_rules`] would be noticed, so that both builds need it.
+    pub(crate) shows_unused_recovery: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,7 +138,7 @@ impl Setup {
             OutcomeFunction,
         ];
         let stacks = [Twice, BareAround, RecommendedAround, OtherScopeAround, BareInside, RunToEnd];
-        Self {
+        let mut setup = Self {
             front,
             mode: dice.pick(&[Mode::Bare, Mode::Recommended, Mode::Resumable]),
             is_transactional: dice.chance(15) && dice.allows("transactional mode"),
@@ -142,12 +151,36 @@ impl Setup {
             ]),
             options: settings.into_iter().filter(|_| dice.chance(7) && dice.allows("options")).collect(),
             stack: dice.maybe(20, &stacks).filter(|_| front != Front::Once && dice.allows("stacked layers")),
-        }
+            has_default_policy: dice.chance(50) && dice.allows("default policy"),
+            has_bare_layer: false,
+            shows_unused_recovery: false,
+        };
+        let has_other = matches!(setup.stack, Some(BareAround | OtherScopeAround | BareInside));
+        setup.has_bare_layer = setup.effective_mode() == Mode::Bare || has_other;
+        // A blocked retry is told when the recovery is due.
+        let blocks = setup.options.iter().any(|setting| matches!(setting, Refuse | Ask));
+        setup.shows_unused_recovery = blocks || setup.stack.is_some();
+        setup
+    }
+
+    /// Returns whether a layer does not let a client correct its request.
+    pub(crate) fn stores_client_errors(&self) -> bool {
+        self.has_bare_layer || matches!(self.front, Front::Webhook | Front::AgenticCommerce)
+    }
+
+    fn effective_mode(&self) -> Mode {
+        if self.front == Front::Form && self.mode == Mode::Bare { Mode::Recommended } else { self.mode }
     }
 
     fn layer(&self, connection: &Connection) -> Idempotency {
-        let store = connection.clone();
+        let mut store = connection.clone();
+        if self.needs_step_rules() && !self.shows_unused_recovery {
+            // A recovery function also keeps partially completed work, but `new` lets it expire.
+            let retention = if self.front == Front::Webhook { 35 * DAY } else { DAY };
+            store.half_done_life = Some(if self.front == Front::Once { upgrade::ONCE_RETENTION } else { retention });
+        }
         let layer = if self.is_transactional { Idempotency::transactional(store) } else { Idempotency::new(store) };
+        let layer = self.with_defaults(layer, self.front, self.effective_mode(), self.is_transactional);
         let layer = match self.mode {
             Mode::Bare => layer,
             Mode::Recommended => layer.recommended(),
@@ -170,6 +203,39 @@ impl Setup {
             Front::AgenticCommerce => layer.agentic_commerce(scope_of),
         };
         self.options.iter().fold(layer, |layer, setting| setting.apply(layer, connection))
+    }
+
+    /// Returns whether this build gets the new defaults as options. Stacked layers get them in both builds, because an
+    /// inner layer warns of each option that the outer one overrides.
+    fn spells_out_defaults(&self) -> bool {
+        upgrade::is_old() || self.stack.is_some()
+    }
+
+    fn needs_step_rules(&self) -> bool {
+        (upgrade::is_old() || self.shows_unused_recovery) && self.effective_mode() == Mode::Bare && !self.has_recovery
+    }
+
+    fn with_defaults(&self, mut layer: Idempotency, front: Front, mode: Mode, is_transactional: bool) -> Idempotency {
+        let is_plain = mode != Mode::Resumable && !is_transactional;
+        let has_sender = matches!(front, Front::Once | Front::Webhook | Front::AgenticCommerce);
+        if is_plain && !self.has_default_policy {
+            layer = layer.on_abandoned(OnAbandoned::Rerun);
+        }
+        if is_plain && (has_sender || !self.has_default_policy) {
+            layer = layer.lease(upgrade::LEASE);
+        }
+        // A `Once` now waits longer for another process than for its own, which no option can express.
+        let is_once = front == Front::Once;
+        let has_plain_wait = is_plain && mode == Mode::Recommended && front != Front::Webhook;
+        if has_plain_wait && (self.spells_out_defaults() || is_once) {
+            layer = layer.wait(upgrade::PLAIN_WAIT);
+        }
+        if !self.spells_out_defaults() {
+            return layer;
+        }
+        layer = if is_once { layer.retention(upgrade::ONCE_RETENTION) } else { layer };
+        layer = if is_transactional { layer } else { layer.response_time(upgrade::RESPONSE_TIME) };
+        if mode == Mode::Bare { upgrade::by_meaning(layer) } else { layer }
     }
 }
 
@@ -220,6 +286,7 @@ impl Process {
 fn once(setup: &Setup, layer: Idempotency, handler: Handler) -> Once {
     let once = Once::from(layer);
     match (setup.has_recovery, setup.mode) {
+        _ if setup.needs_step_rules() => upgrade::once_with_step_rules(once),
         (false, _) => once,
         (true, Mode::Resumable) => once.recover_from(DECISION, |attempt, order| finish(handler, attempt, order)),
         (true, _) => once.recover("refunds", |attempt| refund(handler, attempt)),
@@ -229,6 +296,7 @@ fn once(setup: &Setup, layer: Idempotency, handler: Handler) -> Once {
 fn app(setup: &Setup, layer: Idempotency, handler: Handler) -> App {
     let own = handler.clone();
     let layer = match (setup.has_recovery, setup.mode) {
+        _ if setup.needs_step_rules() => upgrade::with_step_rules(layer),
         (false, _) => layer,
         (true, Mode::Resumable) => layer.recover_from(DECISION, async |attempt, order| {
             finish(own, attempt, order).await.map_or(StatusCode::BAD_GATEWAY, |_| StatusCode::CREATED)
@@ -237,15 +305,19 @@ fn app(setup: &Setup, layer: Idempotency, handler: Handler) -> App {
             refund(own, attempt).await.map(|_| Response::new(Bytes::from("refunded")))
         }),
     };
-    let other = |scope: &'static str| Idempotency::new(handler.connection.clone()).scope(move |_| Some(scope.into()));
+    let other = |scope: &'static str, mode| {
+        let layer = Idempotency::new(handler.connection.clone()).scope(move |_| Some(scope.into()));
+        let layer = setup.with_defaults(layer, Front::Layer, mode, false);
+        if mode == Mode::Bare { upgrade::with_step_rules(layer) } else { layer.recommended() }
+    };
     let service = service(handler.clone());
     match setup.stack {
         None => wrap(&layer, service),
         Some(Stack::Twice) => wrap(&layer, wrap(&layer, service)),
-        Some(Stack::BareAround) => wrap(&other(SCOPE), wrap(&layer, service)),
-        Some(Stack::RecommendedAround) => wrap(&other(SCOPE).recommended(), wrap(&layer, service)),
-        Some(Stack::OtherScopeAround) => wrap(&other(OUTER_SCOPE), wrap(&layer, service)),
-        Some(Stack::BareInside) => wrap(&layer, wrap(&other(SCOPE), service)),
+        Some(Stack::BareAround) => wrap(&other(SCOPE, Mode::Bare), wrap(&layer, service)),
+        Some(Stack::RecommendedAround) => wrap(&other(SCOPE, Mode::Recommended), wrap(&layer, service)),
+        Some(Stack::OtherScopeAround) => wrap(&other(OUTER_SCOPE, Mode::Bare), wrap(&layer, service)),
+        Some(Stack::BareInside) => wrap(&layer, wrap(&other(SCOPE, Mode::Bare), service)),
         Some(Stack::RunToEnd) => App::new(RunToEndLayer.layer(wrap(&layer, service))),
     }
 }

@@ -24,6 +24,8 @@ use tower_idempotency::{MemoryStore, StoredResponse, store::*};
 
 use crate::{dice::Dice, world::World};
 
+const UNTIL_FINISHED: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
 #[derive(Debug, Default)]
 pub(crate) struct Database {
     pub(crate) records: MemoryStore,
@@ -64,6 +66,8 @@ enum Fault {
 pub(crate) struct Connection {
     pub(crate) world: Arc<World>,
     is_dead: Arc<AtomicBool>,
+    /// The lifetime that replaces "until the work is finished".
+    pub(crate) half_done_life: Option<Duration>,
 }
 
 /// The transaction of a run, for the handler and for the engine.
@@ -133,7 +137,7 @@ pub(crate) fn is_internal(key: &str) -> bool {
 
 impl Connection {
     pub(crate) fn new(world: &Arc<World>) -> Self {
-        Self { world: Arc::clone(world), is_dead: Arc::default() }
+        Self { world: Arc::clone(world), is_dead: Arc::default(), half_done_life: None }
     }
 
     /// Makes the process unable to reach anything, so that its tasks no longer matter.
@@ -155,6 +159,17 @@ impl Connection {
 
     fn records(&self) -> &MemoryStore {
         &self.world.database.records
+    }
+
+    fn shortened(&self, lease: Lease) -> Lease {
+        let life = self.half_done_life.filter(|_| lease.unsettled == UNTIL_FINISHED);
+        Lease { unsettled: life.unwrap_or(lease.unsettled), ..lease }
+    }
+
+    fn shortened_claim(&self, claim: &Claim) -> Claim {
+        let mut claim = claim.clone();
+        claim.lease = self.shortened(claim.lease);
+        claim
     }
 
     async fn send<T>(
@@ -184,7 +199,7 @@ impl Store for Connection {
             if self.records().lookup(id).await?.is_none() {
                 self.world.database.receipts.lock().unwrap().remove(id);
             }
-            let claimed = self.records().claim(id, claim).await;
+            let claimed = self.records().claim(id, &self.shortened_claim(claim)).await;
             self.world.meter.see_records(&self.world.database);
             claimed
         };
@@ -210,7 +225,7 @@ impl Store for Connection {
                 self.note("the write that ends a lease meets the outage");
             }
         }
-        self.send(Operation::Renew, id, self.records().renew(id, token, lease, steps)).await
+        self.send(Operation::Renew, id, self.records().renew(id, token, self.shortened(lease), steps)).await
     }
 
     async fn complete(
@@ -245,7 +260,7 @@ impl Store for Connection {
     }
 
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        self.send(Operation::Renew, id, self.records().replace_token(id, claim)).await
+        self.send(Operation::Renew, id, self.records().replace_token(id, &self.shortened_claim(claim))).await
     }
 
     async fn keeps_receipts(&self) -> Result<bool, StoreError> {

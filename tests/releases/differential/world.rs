@@ -19,8 +19,9 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(scenario: Scenario) -> Self {
         let database = Database::default();
-        let meter = Meter::default();
-        Self { scenario, database, meter, start: Instant::now(), counts: Mutex::default(), events: Mutex::default() }
+        let start = Instant::now();
+        let meter = Meter::new(start);
+        Self { scenario, database, meter, start, counts: Mutex::default(), events: Mutex::default() }
     }
 
     /// Returns how often this name was counted before.

@@ -1,5 +1,5 @@
 //! A service that compiles against the previous release and against today's source:
-//! `shop URL [--migrate] [--receipts] [--check]`.
+//! `shop URL [--migrate] [--receipts] [--check] [--bytes]`.
 //!
 //! Each request chooses the options of its layer in `x-options`, and how its handler ends in `x-ending`. Whatever a run
 //! produces contains its `x-note`. None of these headers is part of a fingerprint.
@@ -18,7 +18,7 @@ use std::{
 };
 
 use axum::{
-    Router,
+    Extension, Router,
     body::Body,
     extract::{Request, State},
     response::{IntoResponse, Response},
@@ -29,8 +29,8 @@ use http_body_util::BodyExt;
 use sha2::{Digest, Sha256};
 use tower::{BoxError, ServiceExt};
 use tower_idempotency::{
-    Attempt, EncryptedStore, EncryptionKeys, Fingerprint, Fingerprinter, IdempotencyLayer, OnAbandoned, SqliteStore,
-    Store,
+    Attempt, EncryptedStore, EncryptionKeys, Fingerprint, Fingerprinter, IdempotencyLayer, OnAbandoned, Outcome,
+    SqliteStore, Store,
 };
 
 type Layer = IdempotencyLayer<Arc<dyn Store>>;
@@ -113,20 +113,41 @@ fn configure(mut store: Arc<dyn Store>, options: &str) -> Layer {
         store = Arc::new(EncryptedStore::new(store, keys));
     }
     let layer = IdempotencyLayer::new(store).lease(HOUR).store_timeout(HOUR / 30).response_limit(1024);
+    let is_recommended = ["recommended", "resumable", "tickets", "payout-"].iter().any(|word| options.contains(word));
+    let layer = if compares_bytes() && !is_recommended { layer.fingerprint(fingerprinter()) } else { layer };
     options.split(' ').fold(layer, |layer, option| match option {
         "scoped" => layer.scope(|head| Some(tenant(&head.headers).into())),
-        "header" => layer.fingerprint(Fingerprinter::new().header(header::ACCEPT)),
-        "json" => layer.fingerprint(Fingerprinter::new().canonical_json()),
-        "multipart" => layer.fingerprint(Fingerprinter::new().multipart()),
+        "header" => layer.fingerprint(fingerprinter().header(header::ACCEPT)),
+        "json" => layer.fingerprint(fingerprinter().canonical_json()),
+        "multipart" => layer.fingerprint(fingerprinter().multipart()),
         "custom" => {
             layer.fingerprint(Fingerprinter::custom(|_, body| Fingerprint::from_bytes(Sha256::digest(body).into())))
         }
         "refuse" => layer.on_abandoned(OnAbandoned::Refuse),
+        "rerun" => layer.on_abandoned(OnAbandoned::Rerun),
         "wait" => layer.wait(HOUR),
         "short-lease" => layer.lease(Duration::from_millis(500)),
         "long-key" => layer.key_syntax(tower_idempotency::KeySyntax::new().max_length(1024)),
         option => with_sender(layer, option),
     })
+}
+
+/// Returns whether the shop keeps the fingerprints of 0.1.
+fn compares_bytes() -> bool {
+    env::args().any(|word| word == "--bytes")
+}
+
+fn fingerprinter() -> Fingerprinter {
+    /// Up to 0.1.16, this method is missing, because it was the default.
+    #[allow(dead_code, reason = "today's own method takes precedence")]
+    trait Bytes: Sized {
+        fn bytes(self) -> Self {
+            self
+        }
+    }
+    impl Bytes for Fingerprinter {}
+
+    if compares_bytes() { Fingerprinter::new().bytes() } else { Fingerprinter::new() }
 }
 
 fn with_sender<S>(layer: IdempotencyLayer<S>, option: &str) -> IdempotencyLayer<S> {
@@ -146,6 +167,9 @@ fn with_sender<S>(layer: IdempotencyLayer<S>, option: &str) -> IdempotencyLayer<
 async fn charge(attempt: Attempt, headers: HeaderMap) -> Response {
     let mut body = work(attempt, &headers).await.into_bytes();
     let ending = text(&headers, "x-ending");
+    if ending == "asks-for-rerun" {
+        return (StatusCode::BAD_GATEWAY, Extension(Outcome::Interrupted)).into_response();
+    }
     body.extend(b"\0\xff\r\n".repeat(if ending == "too-large" { 1024 } else { 1 }));
     let trailers = HeaderMap::from_iter([(header::ETAG, HeaderValue::from_static("7"))]);
     new_options::mark(Response::builder(), &headers)

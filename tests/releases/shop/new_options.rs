@@ -85,6 +85,8 @@ pub(super) async fn stumble(attempt: &Attempt, headers: &HeaderMap) {
         "before-any-step" => drop(charge("").await.unwrap_err()),
         // The result of the first call is marked as void.
         "name-twice" => drop((charge("charge").await.unwrap(), charge("charge").await.unwrap_err())),
+        // The list has a mark, but no step.
+        "only-decided" => drop(attempt.decide("price", async || Ok::<_, ()>(1999)).await.unwrap()),
         "after-decision" => {
             attempt.decide("order", async || Ok::<_, ()>(1999)).await.unwrap();
             charge("charge").await.unwrap();
