@@ -149,14 +149,14 @@ select scope, idempotency_key, attempt, status, response_status, length(response
 from main.{table} where purge_at between max({in $1 ->> 0}, $1 ->> 2) and {in $1 ->> 1} order by purge_at limit $2";
 
 /// Removes expired records by the index on `purge_at`, up to the requested number. After the first record, it removes
-/// no more than about 4 MiB of responses, so the write lock is not held for long.
+/// no more than about 4 MiB of responses, so the write lock is not held for long. Only the innermost query may take
+/// the length, because SQLite knows it there without reading the response.
 const PURGE: &str = "
 delete from main.{table} where id in (
     select id from (
-        select id, sum(coalesce(length(response_body), 0)) over (order by purge_at, id) - coalesce(length(response_body), 0)
-            as before
+        select id, sum(size) over (order by purge_at, id) - size as before
         from (
-            select id, purge_at, response_body from main.{table}
+            select id, purge_at, coalesce(length(response_body), 0) as size from main.{table}
             where purge_at <= {now} and expires_at <= {now}
             order by purge_at, id limit $1
         )
