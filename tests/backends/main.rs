@@ -80,6 +80,10 @@ mod stores {
     mod sqlite;
     #[cfg(feature = "sqlite")]
     mod sqlite_files;
+    #[cfg(feature = "sqlite")]
+    mod sqlite_purge;
+    #[cfg(feature = "sqlite")]
+    mod sqlite_surroundings;
     mod takeovers;
     #[cfg(feature = "postgres")]
     mod test_servers;

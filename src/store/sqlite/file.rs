@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::statements::Statements;
+use super::{statements::Statements, surroundings::is_like_a_url};
 use crate::store::{
     StoreError,
     error::Retry,
@@ -64,12 +64,14 @@ pub(super) struct Settings {
     pub(super) lock_time: Duration,
 }
 
-/// Returns options that create the file if it is missing.
+/// Returns options that create the file if it is missing, unless its name is probably a URL.
 pub(super) fn options(path: &Path) -> SqliteConnectOptions {
+    // An existing file is opened all the same, because a service may have kept its keys there.
+    let may_create = !is_like_a_url(path);
     // SQLite treats a name with this prefix as a URI.
     let is_like_a_uri = path.as_os_str().as_encoded_bytes().starts_with(b"file:");
     let path = if is_like_a_uri { Path::new(".").join(path) } else { path.to_owned() };
-    SqliteConnectOptions::new().filename(path).create_if_missing(true).synchronous(SqliteSynchronous::Full)
+    SqliteConnectOptions::new().filename(path).create_if_missing(may_create).synchronous(SqliteSynchronous::Full)
 }
 
 /// A table in a file, and the connections to the file.
@@ -144,6 +146,14 @@ impl Table {
 
     pub(super) fn path(&self) -> &Path {
         self.settings.options.get_filename()
+    }
+
+    /// Returns the path, unless it is probably a URL, which can contain a password.
+    pub(super) fn printable_path(&self) -> Option<&Path> {
+        let path = self.path();
+        // `options` puts `./` before some URLs.
+        let is_url = is_like_a_url(path.strip_prefix(".").unwrap_or(path));
+        (!is_url || path.exists()).then_some(path)
     }
 
     fn pools(&self) -> &Pools {
@@ -264,9 +274,15 @@ impl Table {
             // Any other error of a statement comes from a trigger.
             Some(ERROR) => StoreError::unavailable(error).with(Retry::SplitBatch),
             Some(TOOBIG | CONSTRAINT | MISMATCH) => StoreError::rejected(error).with(Retry::SplitBatch),
+            Some(CANTOPEN) if self.printable_path().is_none() => {
+                let advice = "the database cannot be opened; its path looks like a URL. Pass a file's path, such as \
+                    `shop.db`, or create a `SqlitePool` from the URL and call `SqliteStore::new`";
+                StoreError::unavailable(Explained { advice: advice.to_owned(), source: Some(error) })
+            }
             _ => match (fault(self.path(), &error), error) {
                 (Some(fault), error) => {
-                    let advice = format!("the database {} {fault}", self.path().display());
+                    let name = self.printable_path().unwrap_or(Path::new("file"));
+                    let advice = format!("the database {} {fault}", name.display());
                     StoreError::unavailable(Explained { advice, source: Some(error) })
                 }
                 // A problem that the store found when it checked the table.

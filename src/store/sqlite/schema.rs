@@ -1,10 +1,13 @@
 //! Creates the table, and checks an existing one.
 
-use std::fmt::Display;
+use std::{fmt::Display, path::PathBuf};
 
 use sqlx::{AssertSqlSafe, Connection, Error, Row, SqliteConnection};
 
-use super::file::{BEGIN, Table, is_busy};
+use super::{
+    file::{BEGIN, Table, is_busy},
+    surroundings::{is_mounted_alone, make_private},
+};
 use crate::store::{
     StoreError, diagnosed,
     sql::{COLUMNS, FORMAT, missing, refused},
@@ -58,8 +61,9 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
 
     async fn try_to_migrate(&self, with_receipts: bool) -> Result<(), Error> {
         let mut connection = self.writer_between_batches().await?;
-        refuse_memory(&mut connection).await?;
+        let file = durable_file(&mut connection).await?;
         if number(&mut connection, "pragma page_count").await? == 0 {
+            make_private(&file);
             // This works only on an empty file. It is not a connect option, because every new connection would then
             // write.
             sqlx::raw_sql("pragma auto_vacuum = incremental").execute(&mut *connection).await?;
@@ -84,7 +88,7 @@ create view if not exists "{table}_format" as select {FORMAT} as {MARK};
 
     async fn try_to_check(&self) -> Result<(), Error> {
         let mut connection = self.writer_between_batches().await?;
-        refuse_memory(&mut connection).await?;
+        durable_file(&mut connection).await?;
         #[cfg(unix)]
         self.check_same_file()?;
         if !self.table_exists(&mut connection).await? {
@@ -150,15 +154,23 @@ pub(super) fn misconfigured(why: impl Display) -> Error {
     Error::Configuration(diagnosed(why.to_string()).into())
 }
 
-/// Rejects an in-memory database, because each connection would get its own, which is lost when the connection closes.
-async fn refuse_memory(connection: &mut SqliteConnection) -> Result<(), Error> {
+/// Returns the file that SQLite has opened. Rejects a database whose commits would be lost with the connection or with
+/// the container.
+async fn durable_file(connection: &mut SqliteConnection) -> Result<PathBuf, Error> {
     let file = text(connection, "select coalesce(max(file), '') from pragma_database_list where name = 'main'").await?;
-    if !file.is_empty() {
-        return Ok(());
+    if file.is_empty() {
+        let message = "the database is in memory or temporary, so each connection would have its own; \
+            use a file, or use `MemoryStore`";
+        return Err(misconfigured(message));
     }
-    let message = "the database is in memory or temporary, so each connection would have its own; \
-        use a file, or use `MemoryStore`";
-    Err(misconfigured(message))
+    // A file that is in WAL mode already is no safer. If another container has it open too, each has its own WAL, which
+    // corrupts the file.
+    if is_mounted_alone(file.as_ref()) {
+        let message = "the database file is mounted without its directory, so its `-wal` file, which holds the newest \
+            commits of the store and of the application, would be lost with the container; mount the directory instead";
+        return Err(misconfigured(message));
+    }
+    Ok(file.into())
 }
 
 fn check_journal_mode(mode: &str) -> Result<(), Error> {
