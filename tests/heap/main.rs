@@ -2,6 +2,7 @@
 //!
 //! It is a separate binary because it installs a counting allocator, and its tests run one at a time.
 
+mod growth;
 mod hostile;
 mod leftovers;
 mod records;

@@ -1,8 +1,8 @@
 //! Buffers the body of a request, or discards it if the request is rejected.
 
-use std::{pin::Pin, time::Duration};
+use std::{mem, pin::Pin, time::Duration};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::{HeaderMap, Version, header, request};
 use http_body::Body as HttpBody;
 use http_body_util::BodyExt;
@@ -25,7 +25,7 @@ pub(crate) async fn collect<B: HttpBody<Data = Bytes> + ?Sized>(
     if body.size_hint().lower() > limit as u64 {
         return Err(Rejection::BodyTooLarge { limit });
     }
-    let mut data = Bytes::new();
+    let mut data = Buffer::default();
     let mut trailers = None;
     while !body.is_end_stream() {
         let Some(frame) = body.frame().await else { break };
@@ -33,22 +33,12 @@ pub(crate) async fn collect<B: HttpBody<Data = Bytes> + ?Sized>(
             Ok(piece) if piece.len() > limit - data.len() => return Err(Rejection::BodyTooLarge { limit }),
             Ok(piece) => {
                 see(&piece);
-                data = join(data, piece);
+                data.push(piece, limit);
             }
             Err(frame) => trailers = frame.into_trailers().ok().map(Box::new).or(trailers),
         }
     }
-    Ok((data, trailers))
-}
-
-/// Appends a piece. The first piece is not copied, and most bodies have only one.
-fn join(data: Bytes, piece: Bytes) -> Bytes {
-    if data.is_empty() {
-        return piece;
-    }
-    let mut data = BytesMut::from(data);
-    data.extend_from_slice(&piece);
-    data.freeze()
+    Ok((data.into_bytes(), trailers))
 }
 
 /// Reads the rest of a rejected body, within bounds. Closing a socket with unread data resets it, so a client that
@@ -68,5 +58,39 @@ pub(crate) async fn discard<B: HttpBody<Data = Bytes> + ?Sized>(
         let next = timeout_at(deadline.min(Instant::now() + DISCARD_PAUSE), body.frame());
         let Ok(Some(Ok(frame))) = next.await else { return };
         left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len) as u64);
+    }
+}
+
+/// The data of a body so far, which is in one of the two fields.
+#[derive(Default)]
+struct Buffer {
+    /// The first piece is not copied, and most bodies have only one.
+    only: Bytes,
+    joined: Vec<u8>,
+}
+
+impl Buffer {
+    fn len(&self) -> usize {
+        self.only.len() + self.joined.len()
+    }
+
+    /// Appends a piece that fits into `limit`. The capacity doubles, but unlike that of a `Vec`, not beyond `limit`.
+    fn push(&mut self, piece: Bytes, limit: usize) {
+        let length = self.len();
+        if length == 0 {
+            self.only = piece;
+            return;
+        }
+        let needed = length + piece.len();
+        if self.joined.capacity() < needed {
+            let capacity = needed.max(length.saturating_mul(2).min(limit));
+            self.joined.reserve_exact(capacity - self.joined.len());
+        }
+        self.joined.extend_from_slice(&mem::take(&mut self.only));
+        self.joined.extend_from_slice(&piece);
+    }
+
+    fn into_bytes(self) -> Bytes {
+        if self.joined.is_empty() { self.only } else { self.joined.into() }
     }
 }

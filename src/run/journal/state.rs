@@ -2,7 +2,7 @@
 //!
 //! This module uses no clock and no store.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 
 use super::Effect;
 use crate::{
@@ -32,6 +32,9 @@ pub(super) struct Step {
     pub(super) commit: Commit,
     /// How many statements this attempt has created for the step's receipt.
     pub(super) statements: usize,
+    /// Where the enclosing step was last found. Each call of a loop asks for that of every other call, so a search each
+    /// time would make the loop's cost cubic.
+    pub(super) last_outer: Cell<Option<usize>>,
     name_hash: OnceCell<String>,
 }
 
@@ -150,6 +153,7 @@ impl Step {
             saved: Saved::InList,
             commit: Commit::None,
             statements: 0,
+            last_outer: Cell::new(None),
             name_hash: OnceCell::new(),
         }
     }
