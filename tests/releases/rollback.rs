@@ -52,7 +52,8 @@ async fn the_previous_release_resumes_a_step_that_an_operator_has_settled_or_ret
             let listed: Value = serde_json::from_str(listed.lines().next().unwrap()).unwrap();
             let [key, scope, sent] =
                 [&listed["key"], &listed["scope"], &listed["unfinished"][0]["key"]].map(|it| it.as_str().unwrap());
-            cli(&database, &[command, &[key, "charge", "--scope", scope, "--yes"]].concat());
+            let attempt = listed["attempt_id"].as_str().unwrap();
+            cli(&database, &[command, &[key, "charge", "--scope", scope, "--attempt", attempt, "--yes"]].concat());
             let (retry, id) = (report(&order.retry(&old, &[]).await), if charged_by == "hand" { "ch_1" } else { sent });
             assert!(retry.starts_with(&format!("retry run 3, charge {charged_by} {id}")), "{retry}");
         }

@@ -165,7 +165,7 @@ impl Applier {
             self.is_encryption_checked = true;
         }
         // A second result from one listing is a contradiction, such as a join with two rows for the key.
-        let mut checked = match Checked::new(&*self.backend.store, id, record, change, Some(*looked_up), false).await {
+        let mut checked = match Checked::new(&*self.backend.store, id, record, change, *looked_up, false).await {
             // The steps of another key may be readable.
             Err(Failure::Usage(why)) => return Err(Failure::Unchanged(why)),
             checked => checked?,

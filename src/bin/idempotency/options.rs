@@ -108,7 +108,7 @@ pub(crate) enum Command {
     /// If the key has a recovery function, its next recovery skips the backoff. If no step is unfinished, one more
     /// attempt may run even if the service blocks retries. That attempt repeats whatever the handler does outside of
     /// steps and commits.
-    Resume(Abandoned),
+    Resume(Resumed),
     /// Reconcile many keys from a file of findings: lines of `list --half-done --json`, each with an added "action".
     ///
     /// The action is "settle-step" with a "result", "retract-step", or "resume". Add "step" unless the key has exactly
@@ -233,17 +233,29 @@ pub(crate) struct Show {
     pub(crate) body: bool,
 }
 
-/// An abandoned record.
+/// An abandoned record that a command ends.
 #[derive(Debug, Args)]
 pub(crate) struct Abandoned {
     #[command(flatten)]
     pub(crate) id: Id,
 
-    /// The attempt number or `attempt_id` that you listed before your lookup. The command changes nothing if the step
-    /// (or the request, for a command without a step) may have run since. An `attempt_id` also detects that the key was
-    /// released and has run again.
+    /// The attempt number or `attempt_id` that you listed before your lookup. The command changes nothing if the
+    /// request may have run since. An `attempt_id` also detects that the key was released and has run again.
     #[arg(long, value_name = "ATTEMPT")]
     pub(crate) attempt: Option<LookedUp>,
+}
+
+/// An abandoned record whose work a command lets continue.
+#[derive(Debug, Args)]
+pub(crate) struct Resumed {
+    #[command(flatten)]
+    pub(crate) id: Id,
+
+    /// The attempt number or `attempt_id` that `list` or `show` printed before your lookup. The command changes nothing
+    /// if the step (or the request, for `resume`) may have run since, because an outdated finding can cause a second
+    /// charge. An `attempt_id` also detects that the key was released and has run again.
+    #[arg(long, value_name = "ATTEMPT")]
+    pub(crate) attempt: LookedUp,
 }
 
 #[derive(Debug, Args)]
@@ -262,7 +274,7 @@ pub(crate) struct Findings {
 #[derive(Debug, Args)]
 pub(crate) struct Step {
     #[command(flatten)]
-    pub(crate) key: Abandoned,
+    pub(crate) key: Resumed,
 
     /// The name of the step, as `list --half-done` and `show` print it.
     #[arg(value_name = "STEP")]

@@ -13,7 +13,7 @@ use crate::{
     confirm::confirm,
     failure::{Failure, refused},
     interrupt,
-    options::{Abandoned, Options, Step, StepSettlement},
+    options::{Options, Resumed, Step, StepSettlement},
     outcome,
     output::{Output, print_error},
     quote::{self, word},
@@ -71,14 +71,14 @@ pub(crate) async fn retract_step(options: &Options, step: &Step, output: &mut Ou
     run(options, &step.key, &Change::Retract(step.name.clone()), &question, output).await
 }
 
-pub(crate) async fn resume(options: &Options, key: &Abandoned, output: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn resume(options: &Options, key: &Resumed, output: &mut Output) -> Result<(), Failure> {
     let question = "The next attempt repeats what the handler does outside of steps and commits. Is that safe?";
     run(options, key, &Change::Resume, question, output).await
 }
 
 async fn run(
     options: &Options,
-    key: &Abandoned,
+    key: &Resumed,
     change: &Change,
     question: &str,
     output: &mut Output,
@@ -136,7 +136,7 @@ impl<'a> Checked<'a> {
         id: &'a RecordId,
         record: Record,
         change: &'a Change,
-        looked_up: Option<LookedUp>,
+        looked_up: LookedUp,
         may_correct: bool,
     ) -> Result<Self, Failure> {
         let step = change.step();
@@ -148,7 +148,6 @@ impl<'a> Checked<'a> {
                     .to_owned(),
             ));
         };
-        let looked_up = looked_up.unwrap_or_else(|| LookedUp::of(&record));
         if let Some(name) = step {
             check_changeable(name, entries.iter().map(|entry| (&*entry.name, entry.stage))).map_err(refused)?;
         }

@@ -27,8 +27,12 @@ async fn no_command_on_one_key_scans_redis() {
     for (store, options) in [(Arc::new(plain.clone()) as Arc<dyn Store>, &[][..]), (Arc::new(encrypted), &[&*key])] {
         let program = Program::on(&server.url()).with(options).with(&["--scope", "shop", "--yes"]);
         charge(store.clone(), "k").await;
-        let commands = ["retract-step k charge", "settle-step k charge --result 7", "resume k", "show k"];
-        for command in commands.into_iter().chain(["settle k --result 7", "erase k", "forget k"]) {
+        let commands = [
+            "retract-step k charge --attempt 1",
+            "settle-step k charge --attempt 2 --result 7",
+            "resume k --attempt 3",
+        ];
+        for command in commands.into_iter().chain(["show k", "settle k --result 7", "erase k", "forget k"]) {
             program.says(&Vec::from_iter(command.split(' ')));
             assert_eq!(scans(), 0, "{command} {options:?}");
         }

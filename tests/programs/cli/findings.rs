@@ -72,10 +72,11 @@ async fn a_command_promises_only_what_can_continue_the_key() {
         let app = Router::new().route("/", post(handler)).route_layer(layer);
         app.oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
         let key = listed(&program)[0]["key"].as_str().unwrap().to_owned();
-        let said = program.says(&["settle-step", &key, "charge", "--scope", "shop", "--result", "null", "-y"]);
+        let program = program.with(&["--scope", "shop", "--attempt", "1", "-y"]);
+        let said = program.says(&["settle-step", &key, "charge", "--result", "null"]);
         assert_eq!(said.contains("retry"), ways.contains(&"retry"), "{said}");
         assert_eq!(said.contains(SETTLE), !ways.contains(&"recovery"), "{said}");
-        assert_eq!(program.json(&["resume", &key, "--scope", "shop", "-y"])[0]["continued_by"], json!(ways));
+        assert_eq!(program.json(&["resume", &key])[0]["continued_by"], json!(ways));
     }
 }
 
@@ -84,7 +85,7 @@ async fn a_command_leaves_a_nested_key_to_the_work_around_it() {
     let (program, store, _folder) = on_sqlite().await;
     let outer = tower_idempotency::Once::new(store.clone()).resumable().without_search();
     outer.key("lists", "all").run(async |_| Err::<(), _>(charge(store, "k").await)).await.unwrap_err();
-    let said = program.says(&["retract-step", "k", "charge", "--scope", "shop", "-y"]);
+    let said = program.says(&["retract-step", "k", "charge", "--scope", "shop", "--attempt", "1", "-y"]);
     assert!(said.contains("nested") && !said.contains(SETTLE), "{said}");
 }
 
@@ -254,7 +255,7 @@ async fn resuming_the_key_of_a_plain_layer_warns_that_a_later_step_may_have_begu
     }
     claimed(&store, &id("shop", "no-steps"), Duration::ZERO).await;
     for (key, warns) in [("plain", true), ("no-steps", true), ("recommended", false)] {
-        let resume = ["resume", key, "--scope", "shop"];
+        let resume = ["resume", key, "--scope", "shop", "--attempt", "1"];
         let question = program.refuses(&resume, 2, &["--yes"]);
         let line = finding(&json!({ "scope": "shop", "key": key, "attempt": 1 }), r#""action": "resume""#);
         for said in [
@@ -294,7 +295,7 @@ async fn a_listing_has_what_it_takes_to_correct_a_settled_step_and_resume_warns_
 async fn a_result_is_json_even_if_a_file_has_its_name() {
     let (program, store, folder) = on_sqlite().await;
     fs::write(folder.path().join("7"), "8").unwrap();
-    for (key, command) in [("a", &["settle-step", "a", "charge"][..]), ("b", &["settle", "b"])] {
+    for (key, command) in [("a", &["settle-step", "a", "charge", "--attempt", "1"][..]), ("b", &["settle", "b"])] {
         charge(store.clone(), key).await;
         let mut command = program.command(&[command, &["--scope", "shop", "--yes", "--result", "7"]].concat());
         let output = command.current_dir(folder.path()).output().unwrap();

@@ -90,7 +90,11 @@ impl Payouts {
 }
 
 fn on_step<'a>(command: &'a str, step: &'a str, more: &[&'a str]) -> Vec<&'a str> {
-    [&[command, "payout", step, "--scope", SCOPE, "--yes"], more].concat()
+    on_step_after("1", command, step, more)
+}
+
+fn on_step_after<'a>(attempt: &'a str, command: &'a str, step: &'a str, more: &[&'a str]) -> Vec<&'a str> {
+    [&[command, "payout", step, "--scope", SCOPE, "--attempt", attempt, "--yes"], more].concat()
 }
 
 pub(super) async fn lets_work_go_on(program: &Program, store: impl Store) {
@@ -113,17 +117,18 @@ pub(super) async fn lets_work_go_on(program: &Program, store: impl Store) {
     for invalid in ["po_1", "", "1 2", "{'id': 1}"] {
         program.refuses(&on_step("settle-step", "pay out", &["--result", invalid]), 2, &["JSON"]);
     }
-    program.refuses(&["retract-step", "payout", "pay out", "--scope", SCOPE], 2, &["--yes"]);
-    let resumed = program.run(&["resume", "payout", "--scope", SCOPE, "--yes"]);
+    program.refuses(&["retract-step", "payout", "pay out", "--scope", SCOPE, "--attempt", "1"], 2, &["--yes"]);
+    let resumed = program.run(&["resume", "payout", "--scope", SCOPE, "--attempt", "1", "--yes"]);
     assert!(resumed.code == Some(0) && has_all(&resumed.error, &["warning", "\"pay out\""]), "{resumed:?}");
     assert_eq!((payouts.run().await, payouts.sent.lock().unwrap().len()), (None, 1));
 
     assert_eq!(program.json(&on_step("retract-step", "pay out", &[]))[0]["outcome"], "retracted-step");
     assert!(program.says(&["list", "--half-done"]).contains("(retracted)"));
     assert_eq!([payouts.run().await, payouts.run().await], [None; 2]);
-    program.says(&on_step("settle-step", "pay out", &["--result", "\"a text\""]));
+    let attempt = || program.json(&show)[0]["attempt"].to_string();
+    program.says(&on_step_after(&attempt(), "settle-step", "pay out", &["--result", "\"a text\""]));
     assert_eq!(payouts.run().await, None);
-    program.says(&on_step("settle-step", "pay out", &["--result", &u128::MAX.to_string()]));
+    program.says(&on_step_after(&attempt(), "settle-step", "pay out", &["--result", &u128::MAX.to_string()]));
     assert_eq!(payouts.run().await, Some(u128::MAX));
     assert_eq!(*payouts.sent.lock().unwrap(), [[key.clone(), stable_key.clone()], [key, stable_key]]);
     program.refuses(&on_step("retract-step", "pay out", &[]), 3, &["completed"]);
@@ -160,5 +165,5 @@ async fn the_steps_of_a_running_key_are_not_changed() {
     assert!(listed.out.is_empty() && numbers(&listed.error) == [1], "{listed:?}");
     program.refuses(&on_step("settle-step", "pay out", &["--result", "7"]), 3, &["lease"]);
     program.refuses(&on_step("retract-step", "pay out", &[]), 3, &["lease"]);
-    program.refuses(&["resume", "payout", "--scope", SCOPE, "--yes"], 3, &["lease"]);
+    program.refuses(&["resume", "payout", "--scope", SCOPE, "--attempt", "1", "--yes"], 3, &["lease"]);
 }

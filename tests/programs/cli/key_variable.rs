@@ -55,7 +55,8 @@ async fn keyed_records_are_listed_settled_shown_and_erased_with_the_keys_in_the_
     let listed = succeeds(&program, &pasted, &["list", "--half-done"]);
     assert!(sent.iter().all(|sent| sent.status == 504 && listed.contains(sent.text())), "{listed}");
 
-    let settle_step = ["settle-step", "new", "charge", "--scope", SCOPE, "--result", "\"ch_1\"", "--yes"];
+    let settle_step =
+        ["settle-step", "new", "charge", "--scope", SCOPE, "--attempt", "1", "--result", "\"ch_1\"", "--yes"];
     program.refuses(&settle_step, 2, &[VARIABLE]);
     succeeds(&program, &pasted, &settle_step);
     assert_eq!(charge(&store, &rotated, "new").await.text(), "ch_1");
@@ -123,7 +124,7 @@ async fn the_variable_does_not_encrypt_the_record_of_a_plain_job_on_the_same_tab
     once.key("reports", "may").run(async |_| Err::<u32, _>("timeout")).await.unwrap_err();
 
     let settle_step = ["settle-step", "may", "pay", "--result", "1"];
-    let options = ["--scope", "payroll", "--yes"];
+    let options = ["--scope", "payroll", "--attempt", "1", "--yes"];
     for command in
         [&settle_step[..], &["retract-step", "may", "pay"], &["resume", "may"], &["settle", "may", "--result", "1"]]
     {
@@ -147,9 +148,10 @@ async fn keys_are_read_with_quotes_line_breaks_and_byte_order_marks() {
     let (program, store, folder) = on_sqlite().await;
     charge(&store, NEW, "k").await;
     for list in [format!("\"{NEW},{OLD}\""), format!("\u{feff}\r\n{NEW}\r\n{OLD}\r\n"), format!("'{NEW}\n{OLD}'")] {
-        succeeds(&program, &list, &["resume", "k", "--scope", SCOPE, "--yes"]);
+        succeeds(&program, &list, &["resume", "k", "--scope", SCOPE, "--attempt", "1", "--yes"]);
     }
-    let wrong_first = run(&program, &format!("{OLD}\n{NEW}"), &["resume", "k", "--scope", SCOPE, "--yes"]);
+    let wrong_first =
+        run(&program, &format!("{OLD}\n{NEW}"), &["resume", "k", "--scope", SCOPE, "--attempt", "1", "--yes"]);
     assert!(wrong_first.code == Some(2) && wrong_first.error.contains("first key"), "{wrong_first:?}");
     succeeds(&program, NEW, &["settle", "k", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"]);
 

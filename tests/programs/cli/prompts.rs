@@ -129,7 +129,7 @@ async fn an_interrupted_purge_ends_in_order_and_the_next_one_goes_on() {
 async fn a_signal_at_the_prompt_ends_the_command_at_once() {
     let (program, store, _folder) = on_sqlite().await;
     let token = claimed(&store, &id("", "k"), Duration::ZERO).await;
-    for arguments in [&["apply", "/dev/null"][..], &["resume", "k"], &["release", "k"]] {
+    for arguments in [&["apply", "/dev/null"][..], &["resume", "k", "--attempt", "1"], &["release", "k"]] {
         tokio::task::block_in_place(|| {
             let mut asking = AtTerminal::start(&program, arguments);
             asking.read_until("[y/N]");
@@ -173,9 +173,9 @@ async fn fail_in_the_charge(jobs: &Once) {
 const ON_ABANDONED_KEYS: [&[&str]; 5] = [
     &["release", "k"],
     &["settle", "k", "--result", "null"],
-    &["resume", "k"],
-    &["settle-step", "k", "charge", "--result", "null"],
-    &["retract-step", "k", "charge"],
+    &["resume", "k", "--attempt", "1"],
+    &["settle-step", "k", "charge", "--attempt", "1", "--result", "null"],
+    &["retract-step", "k", "charge", "--attempt", "1"],
 ];
 
 #[tokio::test(flavor = "multi_thread")]

@@ -31,7 +31,7 @@ async fn a_signal_lets_the_current_change_finish_and_a_second_one_does_not() {
     for (command, signal, is_repeated) in [
         ("apply", Signal::SIGINT, false),
         ("apply", Signal::SIGTERM, false),
-        ("settle-step a charge --result 7 --scope shop", Signal::SIGINT, false),
+        ("settle-step a charge --attempt 1 --result 7 --scope shop", Signal::SIGINT, false),
         ("settle a --result 7 --scope shop", Signal::SIGINT, false),
         ("apply", Signal::SIGINT, true),
     ] {

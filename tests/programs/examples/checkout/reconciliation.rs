@@ -111,6 +111,7 @@ impl Shop {
             None => json!({ "id": null, "status": "failed" }),
         };
         let settle = ["settle-step", record["key"].as_str().unwrap(), "charge", "--result", &result.to_string()];
-        Program::on(self.database.url()).with(&["--scope", "1", "--yes"]).says(&settle);
+        let attempt = record["attempt_id"].as_str().unwrap();
+        Program::on(self.database.url()).with(&["--scope", "1", "--attempt", attempt, "--yes"]).says(&settle);
     }
 }
