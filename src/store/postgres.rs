@@ -344,6 +344,8 @@ impl PostgresStore {
     /// If the connected role owns the table and may create functions, the migration also creates the function
     /// `{table}_complete_1`. That function is optional, and saves a round trip in transactional mode.
     ///
+    /// Like [`check`](Self::check), it logs a warning if the connection to a remote server falls back to plain text.
+    ///
     /// # Errors
     ///
     /// Fails if the database returns an error, or if the role lacks the privilege to create a table. Also fails if a
@@ -351,6 +353,7 @@ impl PostgresStore {
     #[doc(alias = "create_table")]
     pub async fn migrate(&self) -> Result<(), StoreError> {
         self.body.table.migrate(&[Function::Complete]).await?;
+        self.body.table.connections.warn_of_plain_text().await;
         self.body.table.repair(false).await
     }
 
@@ -410,6 +413,7 @@ impl PostgresStore {
     /// Fails for the same reasons as [`migrate`](Self::migrate).
     pub async fn migrate_receipts(&self) -> Result<(), StoreError> {
         self.body.table.migrate(&[Function::Complete, Function::Receipt]).await?;
+        self.body.table.connections.warn_of_plain_text().await;
         self.body.table.repair(true).await?;
         check_migrated(self.body.table.find_receipts().await?, &self.body.table.receipts_name())
     }

@@ -26,8 +26,11 @@ async fn log_plain_text(local: &str, off: &str) {
         assert_eq!(warnings(), expected, "{url}");
         connected.migrate().await.unwrap();
         connected.check().await.unwrap();
+        // A startup on the application's pool may make any one of these calls.
         store_on_pool(&url).check().await.unwrap();
-        assert_eq!(warnings(), 2 * expected, "{url}");
+        store_on_pool(&url).migrate().await.unwrap();
+        store_on_pool(&url).migrate_receipts().await.unwrap();
+        assert_eq!(warnings(), 4 * expected, "{url}");
     }
 }
 
