@@ -67,6 +67,8 @@ impl Gateway {
         let http = Client::builder()
             .connect_timeout(Duration::from_secs(2))
             .timeout(Duration::from_secs(10))
+            // Later calls would reuse a silent HTTP/2 connection, even after a timeout.
+            .http1_only()
             // After a redirect, a connect error would not prove that nothing was sent.
             .redirect(redirect::Policy::none());
         Ok(Self { http: http.build()?, url: format!("{url}/v1/payment_intents") })
@@ -99,23 +101,25 @@ impl Gateway {
         let intent = &error["payment_intent"];
         let id = intent["id"].as_str().map(str::to_owned);
         let failed = Intent { id, status: Status::Failed, client_secret: None };
-        let kind = error["type"].as_str();
-        let is_rejected = matches!(kind, Some("card_error" | "invalid_request_error"));
-        match reply.status {
+        match (reply.status, error["type"].as_str().unwrap_or_default()) {
             // A decline is a business error, so it is returned as `Ok`.
-            400 | 402 if is_rejected && (reply.status == 402 || intent.is_object()) => {
+            (402, "card_error") => {
                 tracing::info!(order = ?it.order, "declined: {reason}");
                 Ok(Intent::read(intent).unwrap_or(failed))
             }
             // The gateway has saved this failure, so the key can never charge.
-            400 if is_rejected && reply.is_replay => {
-                tracing::error!(order = ?it.order, "the charge was invalid: {reason}");
-                Ok(failed)
+            (400 | 402, "invalid_request_error") if reply.is_replay => {
+                if intent.is_object() {
+                    tracing::info!(order = ?it.order, "declined: {reason}");
+                } else {
+                    tracing::error!(order = ?it.order, "the call is invalid: {reason}");
+                }
+                Ok(Intent::read(intent).unwrap_or(failed))
             }
-            400 if kind == Some("invalid_request_error") => {
-                Err(CallError::Invalid(reason))
+            (400 | 402, "invalid_request_error") => Err(CallError::Invalid(reason)),
+            (401 | 403 | 429, _) if !reply.is_replay => {
+                Err(CallError::NotExecuted(reason))
             }
-            401 | 403 | 429 => Err(CallError::NotExecuted(reason)),
             // A 409 or an `idempotency_error` means that an earlier call has arrived,
             // so the outcome is unknown.
             _ => reply.into_intent(),

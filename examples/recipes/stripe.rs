@@ -6,7 +6,7 @@
 //!
 //! Its requests match those of Stripe's Python SDK, but it has not been run against
 //! Stripe itself, so try it in your sandbox first. Add the dependencies with
-//! `cargo add reqwest@0.13 serde_json tracing --features reqwest/form`, and call
+//! `cargo add reqwest@0.13 serde_json tracing --features reqwest@0.13/form`, and call
 //! `Gateway::new("https://api.stripe.com", &secret_key)`.
 //!
 //! Stripe rejects a known key whose fields have changed. So before you change a field,
@@ -56,6 +56,8 @@ impl Gateway {
         let http = Client::builder()
             .timeout(TIMEOUT)
             .connect_timeout(CONNECT_TIMEOUT)
+            // Later calls would reuse a silent HTTP/2 connection, even after a timeout.
+            .http1_only()
             // After a redirect, a connect error would not prove that nothing was sent.
             .redirect(redirect::Policy::none())
             .build()?;

@@ -5,7 +5,7 @@ use super::{Shop, count};
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_call_is_logged_and_leaves_its_round_to_another_card() {
     let shop = Shop::without_events().await;
-    let statuses = [400, 401, 403, 429];
+    let statuses = [400, 401, 402, 403, 429];
     for (order, status) in statuses.into_iter().enumerate() {
         shop.reject(Some(status)).await;
         assert_eq!(shop.click(order, 0, "pm_card").await, 500, "{status}");
@@ -14,8 +14,8 @@ async fn a_rejected_call_is_logged_and_leaves_its_round_to_another_card() {
         assert_eq!(shop.click(order, 0, "pm_card-2").await, 201);
     }
     let log = shop.log();
-    assert_eq!(statuses.map(|status| count(&log, &["ERROR", &format!("reason {status}")])), [1; 4], "{log:#?}");
-    assert_eq!(shop.assert_balanced().await, 4);
+    assert_eq!(statuses.map(|status| count(&log, &["ERROR", &format!("reason {status}")])), [1; 5], "{log:#?}");
+    assert_eq!(shop.assert_balanced().await, 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,7 +46,7 @@ async fn a_rejection_after_a_lost_reply_allows_no_second_payment() {
     shop.proxy.lose_answers_to(Some(b"amount="));
     assert_eq!(shop.click(0, 0, "pm_card").await, 500);
     shop.proxy.heal();
-    for status in [400, 401, 403, 404, 429] {
+    for status in [400, 401, 402, 403, 404, 429] {
         shop.reject(Some(status)).await;
         assert_eq!(shop.click(0, 0, "pm_card").await, 500, "{status}");
         shop.reject(None).await;
@@ -86,4 +86,15 @@ async fn after_a_lost_record_another_card_does_not_pay_the_round_again() {
     let second = shop.click(0, 0, "pm_card-2").await;
     assert_eq!((second, shop.pool.number("select count(*) from gateway.intents").await), (500, 1));
     assert_eq!(shop.assert_balanced().await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replayed_429_leaves_the_outcome_unknown() {
+    let shop = Shop::without_events().await;
+    shop.proxy.lose_answers_to(Some(b"amount="));
+    assert_eq!(shop.click(0, 0, "pm_card").await, 500);
+    shop.proxy.heal();
+    // Without its record, the shop knows of the first call only from the mark of the replay.
+    shop.pool.run("delete from idempotency_keys; update gateway.keys set status = 429").await;
+    assert_eq!((shop.click(0, 0, "pm_card").await, shop.half_done().len()), (500, 1));
 }
