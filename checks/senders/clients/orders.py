@@ -20,6 +20,7 @@ if "WITHOUT_KEEPALIVE" not in os.environ:
         ("grpc.keepalive_time_ms", 10000),
         ("grpc.keepalive_timeout_ms", 10000),
         ("grpc.http2.ping_timeout_ms", 10000),
+        ("grpc.http2.max_pings_without_data", 0),
     ]
 
 with grpc.insecure_channel(address, options) as channel:

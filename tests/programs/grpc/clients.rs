@@ -158,4 +158,6 @@ fn both_clients_send_keepalive_pings_as_the_page_says() {
         assert!(read(PYTHON_CLIENT).contains(&format!(r#"("{option}", {time})"#)), "{option}");
         assert!(option.contains("http2") || read(NODE_CLIENT).contains(&format!(r#""{option}": {time},"#)), "{option}");
     }
+    let option = "grpc.http2.max_pings_without_data";
+    assert!(page.contains(&format!("`{option}` to 0")) && read(PYTHON_CLIENT).contains(&format!(r#"("{option}", 0)"#)));
 }

@@ -6,7 +6,7 @@ use support::{calls::until, example::Running, read, servers::free_port, sqlite::
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use super::{clients::*, shop::Shop};
+use super::{clients::*, server::CHARGE, shop::Shop};
 
 const PRINTED_SERVER: &str = "127.0.0.1:50051";
 
@@ -42,12 +42,37 @@ impl Nginx {
     }
 }
 
+fn printed_locations() -> String {
+    read("docs/grpc.md").split_once("```nginx\n").unwrap().1.split_once("```").unwrap().0.to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs nginx; `scripts/check servers` runs it"]
+async fn a_message_of_4_mib_reaches_the_service_only_with_the_printed_limit() {
+    const LENGTH: u32 = 4 << 20;
+    let shop = Shop::open().await;
+    let printed = printed_locations();
+    let client = reqwest::Client::builder().http2_prior_knowledge().no_proxy().build().unwrap();
+    // The service cannot decode this message, and says so with `INTERNAL`.
+    let message = [&[0][..], &LENGTH.to_be_bytes(), &vec![0; LENGTH as usize]].concat();
+    for (locations, expected) in
+        [(printed.replace("client_max", "# client_max"), (413, None)), (printed, (200, Some("13")))]
+    {
+        let nginx = Nginx::start(&shop, &locations).await;
+        let request = client.post(format!("http://127.0.0.1:{}{CHARGE}", nginx.port));
+        let request = request.header("content-type", "application/grpc").header("idempotency-key", "large");
+        let response = request.body(message.clone()).send().await.unwrap();
+        let code = response.headers().get("grpc-status").map(|code| code.to_str().unwrap());
+        assert_eq!((response.status().as_u16(), code), expected, "{response:?}");
+        assert!(!response.headers().contains_key("idempotency-rejection"), "{response:?}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs grpcio, grpc-js and nginx; `scripts/check servers` runs it"]
 async fn after_kill_9_every_call_gets_its_answer_only_with_the_printed_error_page() {
     let mut shop = Shop::open().await;
-    let page = read("docs/grpc.md");
-    let locations = page.split_once("```nginx\n").unwrap().1.split_once("```").unwrap().0;
+    let locations = &printed_locations();
     let printed = Nginx::start(&shop, locations).await;
     let default = Nginx::start(&shop, &locations.replace("error_page", "# error_page")).await;
     // As a proxy does that has dropped the server's route.
