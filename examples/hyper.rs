@@ -3,6 +3,14 @@
 //! ```sh
 //! cargo run --example hyper
 //! ```
+//!
+//! A copy in your own project needs these dependencies:
+//!
+//! ```sh
+//! cargo add tower-idempotency --path ../tower-idempotency --no-default-features --features memory
+//! cargo add bytes http http-body-util hyper tokio tower tracing-subscriber --features tokio/full,tower/util
+//! cargo add hyper-util --features server-auto,server-graceful,service,tokio
+//! ```
 
 use std::{
     convert::Infallible,
@@ -28,7 +36,7 @@ use hyper_util::{
 };
 use tokio::net::TcpListener;
 use tower::{Layer, service_fn};
-use tower_idempotency::{Attempt, Body, IdempotencyLayer, MemoryStore, Scope};
+use tower_idempotency::{Body, IdempotencyLayer, MemoryStore, Scope};
 
 /// How long open requests may take at shutdown.
 const GRACE: Duration = Duration::from_secs(10);
@@ -44,7 +52,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     // One layer for the whole server, so that `drain` below waits for the runs of all connections.
     let layer = IdempotencyLayer::new(MemoryStore::new())
-        .resumable()
         // Other methods pass through to `place`, which rejects them. So no order is placed without `authenticate`.
         .methods([Method::POST])
         .require_key()
@@ -105,15 +112,12 @@ async fn place(orders: Arc<AtomicU64>, request: Request<Body<Incoming>>) -> Resu
         (_, "/orders") => return Ok(response(StatusCode::METHOD_NOT_ALLOWED, "only POST\n")),
         _ => return Ok(response(StatusCode::NOT_FOUND, "nothing here\n")),
     }
-    let attempt = request.extensions().get::<Attempt>().cloned().expect("the layer requires a key for each POST");
     let Ok(body) = request.into_body().collect().await else {
         return Ok(response(StatusCode::BAD_REQUEST, "the body is incomplete\n"));
     };
     let wanted = String::from_utf8_lossy(&body.to_bytes()).into_owned();
-    // The counter stands for another service, to which you would send the step's key.
-    let number = attempt.step("order", async |_key| Ok::<_, Infallible>(orders.fetch_add(1, Ordering::Relaxed) + 1));
-    let Ok(number) = number.await else { return Ok(response(StatusCode::SERVICE_UNAVAILABLE, "try again\n")) };
-    println!("order {number}, attempt {}", attempt.number());
+    let number = orders.fetch_add(1, Ordering::Relaxed) + 1;
+    println!("order {number}");
     let mut placed = response(StatusCode::CREATED, format!("order {number}: {wanted}\n"));
     let location = format!("/orders/{number}").parse().expect("digits are valid in a header");
     placed.headers_mut().insert(header::LOCATION, location);
