@@ -14,12 +14,14 @@ mod cli {
     mod half_done;
     mod key_variable;
     mod outage;
+    mod outdated_findings;
     pub(crate) mod program;
     mod prompts;
     mod redis_listings;
     mod runbook;
     mod safeguards;
     mod signals;
+    mod sqlite_files;
     mod stuck;
     mod usage;
 }
@@ -33,6 +35,8 @@ mod examples {
     #[cfg(unix)]
     mod actix_page;
     mod checkout;
+    #[cfg(unix)]
+    mod install_lines;
     mod metrics;
     mod orders;
     mod payments;
