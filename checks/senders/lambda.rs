@@ -1,26 +1,34 @@
 //! Sends API Gateway events locally through the adapter that `lambda_http::run` uses.
 
-use std::{convert::identity, future::pending, sync::Arc, time::Duration};
+use std::{convert::identity, sync::Arc, time::Duration};
 
-use axum::{Router, routing::post};
+use axum::{
+    Router,
+    middleware::{Next, from_fn},
+    routing::post,
+};
 use lambda_http::{Adapter, Context, LambdaEvent, request::LambdaRequest};
 use serde_json::{Value, json};
-use tokio::{
-    runtime::{Builder, Runtime},
-    sync::Notify,
-};
+use tokio::runtime::{Builder, Runtime};
 use tower::ServiceExt;
 use tower_idempotency::{
-    Attempt, IdempotencyLayer, MemoryStore, Purge,
+    Attempt, Fingerprinter, IdempotencyLayer, MemoryStore, Purge, Store,
     testing::{Fault, Faulty, Operation},
 };
 
-use crate::recipes::lambda::for_lambda;
+use crate::recipes::lambda::{finish, lambda_layer};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn routes() -> Router {
     Router::new().route("/pay", post(async |attempt: Attempt| format!("attempt {}", attempt.number())))
+}
+
+/// The recipe, with `finish` around the router instead of the runtime.
+fn for_lambda(routes: Router, store: impl Store, timeout: Duration) -> Router {
+    let layer = lambda_layer(store, timeout, identity);
+    let app = routes.route_layer(layer.clone());
+    app.layer(from_fn(move |request, next: Next| finish(layer.clone(), timeout, next.run(request))))
 }
 
 /// Like an instance of a function, this runtime is frozen between two calls of `block_on`.
@@ -47,8 +55,10 @@ fn is_replay(response: &Value) -> bool {
 
 #[tokio::test]
 async fn a_retry_is_replayed_although_lambda_http_reorders_its_query() {
-    let plain = routes().route_layer(IdempotencyLayer::new(MemoryStore::new()));
-    for (app, is_recipe) in [(plain, false), (for_lambda(routes(), MemoryStore::new(), TIMEOUT, identity), true)] {
+    let bytes = IdempotencyLayer::new(MemoryStore::new()).fingerprint(Fingerprinter::new().bytes());
+    for (app, is_recipe) in
+        [(routes().route_layer(bytes), false), (for_lambda(routes(), MemoryStore::new(), TIMEOUT), true)]
+    {
         let mut replays = 0;
         for _ in 0..=20 {
             replays += u32::from(is_replay(&invoke(&app).await));
@@ -63,13 +73,12 @@ fn a_failed_write_is_repeated_before_the_instance_freezes() {
         let store = Arc::new(Faulty::new(MemoryStore::new()));
         (0..3).for_each(|_| store.fail_next(Operation::Complete, Fault::BeforeEffect));
         let layer = || IdempotencyLayer::new(Arc::clone(&store));
-        let recipe = || for_lambda(routes(), Arc::clone(&store), TIMEOUT, identity);
-        let semantic = tower_idempotency::Fingerprinter::new().semantic();
-        let app = if is_recipe { recipe() } else { routes().route_layer(layer().fingerprint(semantic)) };
+        let recipe = || for_lambda(routes(), Arc::clone(&store), TIMEOUT);
+        let app = if is_recipe { recipe() } else { routes().route_layer(layer()) };
         let frozen = instance();
         assert_eq!(frozen.block_on(invoke(&app))["body"], "attempt 1");
         // With a short timeout, the retry does not wait long for the frozen instance.
-        let retry = for_lambda(routes(), Arc::clone(&store), Duration::from_secs(1), identity);
+        let retry = for_lambda(routes(), Arc::clone(&store), Duration::from_secs(1));
         assert_eq!(is_replay(&instance().block_on(invoke(&retry))), is_recipe);
     }
 }
@@ -78,7 +87,7 @@ fn a_failed_write_is_repeated_before_the_instance_freezes() {
 fn after_an_outage_only_the_next_invocation_stores_the_response_of_a_frozen_instance() {
     for is_invoked_again in [false, true] {
         let store = Arc::new(Faulty::new(MemoryStore::new()));
-        let recipe = || for_lambda(routes(), Arc::clone(&store), TIMEOUT, identity);
+        let recipe = || for_lambda(routes(), Arc::clone(&store), TIMEOUT);
         let app = recipe();
         let frozen = instance();
         store.fail_all(Operation::Complete, Fault::BeforeEffect);
@@ -95,38 +104,15 @@ fn after_an_outage_only_the_next_invocation_stores_the_response_of_a_frozen_inst
             tokio::time::advance(Duration::from_secs(300)).await;
             invoke(&recipe()).await
         });
-        assert_eq!(retry["body"], if is_invoked_again { "attempt 1" } else { "attempt 2" });
+        let expected = if is_invoked_again { "attempt 1" } else { "outcome-unknown" };
+        assert!(retry["body"].as_str().unwrap().contains(expected), "{retry}");
     }
-}
-
-#[test]
-fn the_key_of_a_stopped_invocation_is_taken_over_after_its_lease() {
-    let (store, started) = (Arc::new(MemoryStore::new()), Arc::new(Notify::new()));
-    let app = |routes| for_lambda(routes, Arc::clone(&store), Duration::from_secs(1), identity);
-    let signal = Arc::clone(&started);
-    let hang = move || {
-        signal.notify_one();
-        pending::<()>()
-    };
-    let (stopped, hanging) = (instance(), app(Router::new().route("/pay", post(hang))));
-    stopped.block_on(async {
-        tokio::select! {
-            response = invoke(&hanging) => panic!("{response}"),
-            () = started.notified() => {}
-        }
-    });
-    instance().block_on(async {
-        tokio::time::pause();
-        assert_eq!(invoke(&app(routes())).await["statusCode"], 409);
-        tokio::time::advance(Duration::from_secs(180)).await;
-        assert_eq!(invoke(&app(routes())).await["body"], "attempt 2");
-    });
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_scheduled_function_purges_expired_records() {
     let store = Arc::new(MemoryStore::new());
-    invoke(&for_lambda(routes(), Arc::clone(&store), TIMEOUT, identity)).await;
+    invoke(&for_lambda(routes(), Arc::clone(&store), TIMEOUT)).await;
     let purge = lambda_http::service_fn(|_: LambdaEvent<Value>| async { Purge::new(Arc::clone(&store)).run().await });
     for (hours, purged) in [(23, 0), (2, 1)] {
         tokio::time::advance(Duration::from_secs(hours * 3600)).await;

@@ -2,6 +2,7 @@
 
 mod gzip;
 mod lambda;
+mod lambda_runtime;
 mod webhooks;
 
 #[allow(dead_code, reason = "the tests of the crate use the rest")]
@@ -12,5 +13,6 @@ mod two_instances;
 #[rustfmt::skip]
 mod recipes {
     pub mod lambda;
+    pub mod lambda_main;
     pub mod webhooks;
 }

@@ -58,8 +58,7 @@ fn rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Duration) -> 
 
     let mut fingerprint = preset.replaced.fingerprints.last().or(earlier.fingerprints.last());
     for next in &own.fingerprints {
-        // Generic code that turns on `semantic`, such as the Lambda recipe, must not make a preset's fingerprint
-        // stricter.
+        // Generic code that turns on `semantic` must not make a preset's fingerprint stricter.
         if options.preset.is_none() || !fingerprint.is_some_and(|current| next.adds_no_leniency_to(current)) {
             fingerprint = Some(next);
         }

@@ -4,7 +4,7 @@ use axum::routing::post;
 use support::two_instances::{Link, Retries, Work, replays_after_any_failover, survives_failover_and_crash};
 use tower_idempotency::{EncryptedStore, EncryptionKeys, OnAbandoned, Once, OnceError};
 
-use super::{lambda::for_lambda, recipes::status::with_status, *};
+use super::{lambda::lambda_layer, recipes::status::with_status, *};
 
 type Layer = IdempotencyLayer<EncryptedStore<Link>>;
 
@@ -34,7 +34,8 @@ async fn retries_with(recipe: impl Fn(Router, EncryptedStore<Link>, fn(Layer) ->
 #[tokio::test(start_paused = true)]
 async fn a_lambda_function_with_a_short_timeout_survives_a_failover() {
     let timeout = Duration::from_secs(6);
-    let retries = retries_with(|routes, store, options| for_lambda(routes, store, timeout, options)).await;
+    let retries =
+        retries_with(|routes, store, options| routes.route_layer(lambda_layer(store, timeout, options))).await;
     assert!(retries.slowest < timeout, "{retries:?}");
 }
 

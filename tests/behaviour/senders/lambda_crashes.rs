@@ -9,7 +9,7 @@ use tokio::{
 };
 use tower_idempotency::{IdempotencyKey, MemoryStore, Purge, store::RecordId};
 
-use super::{lambda::for_lambda, *};
+use super::{lambda::lambda_layer, *};
 use crate::helpers::fast_forward;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -19,7 +19,7 @@ async fn the_key_of_a_stopped_invocation_outlasts_the_purge_until_another_proces
     let store = Arc::new(MemoryStore::new());
     let options = |layer: IdempotencyLayer<_>| layer.recommended().scope(caller);
     let routes = || Router::new().route("/", post(pending::<()>));
-    let function = for_lambda(routes(), Arc::clone(&store), Duration::from_secs(30), options);
+    let function = routes().route_layer(lambda_layer(Arc::clone(&store), Duration::from_secs(30), options));
     // The end of its runtime stops the invocation.
     let invoke = move || {
         Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(async {

@@ -3,13 +3,13 @@
 use support::calls::id;
 use tower_idempotency::{Fingerprinter, store::State};
 
-use super::{lambda::for_lambda, *};
+use super::{lambda::lambda_layer, *};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 async fn function(store: &Fresh, options: fn(IdempotencyLayer<Fresh>) -> IdempotencyLayer<Fresh>) -> Shop {
     let options = |layer| options(layer).scope(caller).store_timeout(TIMEOUT / 10);
-    Shop::with(|routes| for_lambda(routes, store.clone(), TIMEOUT, options)).await
+    Shop::with(|routes| routes.route_layer(lambda_layer(store.clone(), TIMEOUT, options))).await
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use super::{lambda::for_lambda, *};
+use super::{lambda::lambda_layer, *};
 
 const TIMEOUT: Duration = Duration::from_secs(6);
 const LEASE: Duration = Duration::from_secs(180);
@@ -21,9 +21,9 @@ async fn invoke(memory: &Arc<MemoryStore>, runs: &Runs, work: Duration) -> Optio
         sleep(if attempt.is_rerun() { work } else { 2 * TIMEOUT }).await;
     };
     let routes = Router::new().route("/", post(handler));
-    let app = for_lambda(routes, Arc::clone(&store), TIMEOUT, |layer| {
+    let app = routes.route_layer(lambda_layer(Arc::clone(&store), TIMEOUT, |layer| {
         layer.recommended().on_abandoned(OnAbandoned::Rerun).scope(caller)
-    });
+    }));
     let request = Request::post("/").header(KEY.0, KEY.1).body(String::new()).unwrap();
     let response = timeout(TIMEOUT, app.oneshot(request)).await;
     // A stopped invocation never reaches the store again.

@@ -7,7 +7,7 @@ use http::Response;
 use tower_idempotency::{Fingerprinter, KeySource, MemoryStore, Outcome, Profile};
 
 use super::{
-    lambda::for_lambda,
+    lambda::lambda_layer,
     recipes::{iceberg::iceberg, status::with_status, teams::per_team},
     *,
 };
@@ -44,7 +44,7 @@ const OPTIONS: [Setter; 10] = [
 
 const MOUNTS: [Mount; 3] = [
     ("route_layer", |routes, layer| routes.route_layer(layer)),
-    ("for_lambda", |routes, layer| for_lambda(routes, MemoryStore::new(), MINUTE, |_| layer)),
+    ("lambda_layer", |routes, layer| routes.route_layer(lambda_layer(MemoryStore::new(), MINUTE, |_| layer))),
     ("with_status", |routes, layer| with_status(routes, layer.scope(caller), MINUTE)),
 ];
 
