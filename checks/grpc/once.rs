@@ -86,10 +86,9 @@ async fn only_the_recipe_replays_a_retry_that_is_compressed_differently() {
 }
 
 #[tokio::test]
-async fn only_the_recipe_replays_a_gzip_reply_to_a_client_that_cannot_read_gzip() {
+async fn a_client_that_cannot_read_gzip_can_read_the_replay_of_a_call_that_has_accepted_it() {
     let reads_gzip = |client: PaymentsClient<Channel>| client.accept_compressed(Gzip);
-    let unreadable = plain_retry(with_layer().await, reads_gzip).await.unwrap_err();
-    assert!(unreadable.code() == Code::Unimplemented && unreadable.message().contains("gzip"), "{unreadable:?}");
+    assert_replays_first_charge(&plain_retry(with_layer().await, reads_gzip).await.unwrap());
     assert_replays_first_charge(&plain_retry(with_once(once(), &Gateway::default()).await, reads_gzip).await.unwrap());
 }
 
