@@ -1,6 +1,7 @@
 //! An operator unblocks a plain request that has broken off, and whose record has nothing but the mark of that end.
 
 use axum::{Router, http::StatusCode, routing::post};
+use serde_json::Value;
 use support::{
     redis_server,
     sockets::{Answer, Http, PATIENCE, Runs, Server, Version, serve},
@@ -14,7 +15,13 @@ use crate::cli::{
 };
 
 const RELEASE: [&str; 5] = ["release", "k", "--scope", SCOPE, "--yes"];
-const RESUME: [&str; 5] = ["resume", "k", "--scope", SCOPE, "--yes"];
+
+/// Resumes the key after a lookup of its latest attempt, and returns what the command prints.
+fn resume(program: &Program) -> Value {
+    let shown = program.json(&["show", "k", "--scope", SCOPE]).remove(0);
+    let attempt = shown["attempt_id"].as_str().unwrap();
+    program.json(&["resume", "k", "--scope", SCOPE, "--attempt", attempt, "--yes"]).remove(0)
+}
 
 /// A service with the default options, whose first runs panic.
 struct Service {
@@ -64,7 +71,7 @@ async fn each_resume_lets_a_blocked_request_run_once_more() {
     for runs in [1, 2] {
         service.assert_panics_and_blocks().await;
         assert_eq!(service.runs.total(), runs);
-        assert_eq!(program.json(&RESUME)[0]["continued_by"][0], "retry");
+        assert_eq!(resume(&program)["continued_by"][0], "retry");
     }
     assert_eq!(service.charge().await.text(), "rerun");
     assert!(service.charge().await.is_replay());
@@ -75,6 +82,6 @@ async fn the_cli_works_on_a_redis_that_evicts() {
     let server = redis_server::Server::start(&["--maxmemory", "1gb", "--maxmemory-policy", "volatile-lru"]);
     let service = Service::start(RedisStore::new(server.connect_patiently().await).allow_eviction(), 1).await;
     service.assert_panics_and_blocks().await;
-    Program::on(&server.url()).json(&RESUME);
+    resume(&Program::on(&server.url()));
     assert_eq!(service.charge().await.text(), "rerun");
 }
