@@ -13,9 +13,12 @@ use axum::{
 use http::StatusCode;
 use tokio::{sync::Semaphore, task::JoinHandle};
 use tower::ServiceExt;
-use tower_idempotency::{IdempotencyKey, IdempotencyLayer, Scope, Store, store::RecordId};
+use tower_idempotency::{IdempotencyKey, IdempotencyLayer, Scope, Store, store::RecordId, testing::Faulty};
 
-use crate::sockets::{Answer, Runs};
+use crate::{
+    sockets::{Answer, Runs},
+    two_instances::disconnect,
+};
 
 /// Charges that count their runs, and end when they are let go.
 #[derive(Clone)]
@@ -133,4 +136,17 @@ async fn visit(State(visits): State<Visits>, request: Request, next: Next) -> Re
     let response = next.run(request).await;
     visit.1 = true;
     response
+}
+
+/// Starts work on an instance of its own, and disconnects that instance for good as soon as the work has begun a charge.
+/// The store cannot tell that from a crash. This function also works in real time.
+pub async fn crash<S: Clone, F>(store: &S, start: impl FnOnce(Arc<Faulty<S>>, Charges) -> F)
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    let link = Arc::new(Faulty::new(store.clone()));
+    let charges = Charges::held();
+    tokio::spawn(start(Arc::clone(&link), charges.clone()));
+    charges.runs.reach(1).await;
+    disconnect(&link);
 }

@@ -14,8 +14,6 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use crate::charges::Charges;
-
 /// How long the retry rules tell a client to keep retrying.
 const DEADLINE: Duration = Duration::from_secs(300);
 
@@ -72,19 +70,6 @@ pub fn disconnect<S>(link: &Faulty<S>) {
     for operation in [Operation::Claim, Operation::Renew, Operation::Complete, Operation::Release, Operation::Lookup] {
         link.fail_all(operation, Fault::BeforeEffect);
     }
-}
-
-/// Starts work on an instance of its own, and disconnects that instance for good as soon as the work has begun a charge.
-/// The store cannot tell that from a crash. This function also works in real time.
-pub async fn crash<S: Clone, F>(store: &S, start: impl FnOnce(Arc<Faulty<S>>, Charges) -> F)
-where
-    F: Future<Output: Send> + Send + 'static,
-{
-    let link = Arc::new(Faulty::new(store.clone()));
-    let charges = Charges::held();
-    tokio::spawn(start(Arc::clone(&link), charges.clone()));
-    charges.runs.reach(1).await;
-    disconnect(&link);
 }
 
 /// Disconnects the owner from the store during its run, and retries at the other instance. Without the length of an

@@ -2,7 +2,7 @@
 
 use std::{future::pending, io};
 
-use support::{charges::post_to, two_instances::crash};
+use support::charges::{crash, post_to};
 use tower_idempotency::{KeySource, store::RecordId};
 
 use crate::engine::harness::*;
