@@ -53,7 +53,10 @@ struct Scanner<'a> {
 
 impl<'a> Scanner<'a> {
     fn rewrite(sent: &'a [u8], numbers: Numbers) -> Option<Vec<u8>> {
-        str::from_utf8(sent).ok()?;
+        // The first test is several times as fast for a short document.
+        if !sent.is_ascii() {
+            str::from_utf8(sent).ok()?;
+        }
         // Exact numbers are a little longer than they were sent.
         let out = Vec::with_capacity(sent.len() + sent.len() / 8 + CHUNK);
         let mut scanner = Self { sent, numbers, out, copied: 0, members: Vec::new(), unsorted: Vec::new() };

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use http::{HeaderMap, header};
+use http::{HeaderMap, HeaderValue, header};
 
 const OWS: [char; 2] = [' ', '\t'];
 
@@ -54,7 +54,12 @@ pub(super) struct MediaType<'a> {
 impl<'a> MediaType<'a> {
     /// Returns `None` if the header is absent or malformed, or repeats a parameter.
     pub(super) fn of(headers: &'a HeaderMap) -> Option<Self> {
-        let line = only_line(headers)?;
+        let line = only_value(headers)?;
+        // Most requests have exactly this, and need no parsing.
+        if line == "application/json" {
+            return Some(Self { essence: Cow::Borrowed("application/json"), parameters: Vec::new() });
+        }
+        let line = line.to_str().ok()?;
         let mut essence = Cow::Borrowed(essence(line)?);
         if essence.bytes().any(|byte| byte.is_ascii_uppercase()) {
             essence.to_mut().make_ascii_lowercase();
@@ -110,9 +115,12 @@ fn parameters(line: &str) -> Option<Vec<Parameter<'_>>> {
 
 /// Returns `Content-Type` if it is a single line in ASCII.
 fn only_line(headers: &HeaderMap) -> Option<&str> {
+    only_value(headers)?.to_str().ok()
+}
+
+fn only_value(headers: &HeaderMap) -> Option<&HeaderValue> {
     let mut lines = headers.get_all(header::CONTENT_TYPE).iter();
-    let line = lines.next()?;
-    if lines.next().is_some() { None } else { line.to_str().ok() }
+    lines.next().filter(|_| lines.next().is_none())
 }
 
 /// Returns the type, the slash and the subtype.

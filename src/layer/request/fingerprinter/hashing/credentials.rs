@@ -1,6 +1,6 @@
 //! Finds the parts of a request that identify its caller, for a layer without a scope.
 
-use http::{HeaderMap, HeaderName, header, request::Parts};
+use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 
 use super::{Frames, sent_uri};
 
@@ -18,13 +18,33 @@ pub(crate) struct Credentials<'a> {
     domain: Option<&'a str>,
 }
 
+/// The first line of each header that can name the domain.
+#[derive(Default)]
+struct Hosts<'a> {
+    forwarded_host: Option<&'a HeaderValue>,
+    forwarded: Option<&'a HeaderValue>,
+    own: Option<&'a HeaderValue>,
+}
+
 impl<'a> Credentials<'a> {
     pub(crate) fn of(head: &'a Parts, key_headers: &[HeaderName]) -> Self {
-        let identifies =
-            |name: &&HeaderName| !key_headers.contains(name) && (is_credential(name) || names_tenant(name));
-        let mut names: Vec<_> = head.headers.keys().filter(identifies).collect();
+        let mut names = Vec::new();
+        let mut hosts = Hosts::default();
+        // One pass is cheaper than looking up each name.
+        for (name, value) in &head.headers {
+            match name.as_str() {
+                "content-type" | "content-length" | "accept" | "accept-encoding" | "user-agent" => {}
+                "x-forwarded-host" => _ = hosts.forwarded_host.get_or_insert(value),
+                "forwarded" => _ = hosts.forwarded.get_or_insert(value),
+                "host" => _ = hosts.own.get_or_insert(value),
+                // The lines of one header follow each other.
+                _ if key_headers.contains(name) || names.last() == Some(&name) => {}
+                _ if is_credential(name) || names_tenant(name) => names.push(name),
+                _ => {}
+            }
+        }
         names.sort_unstable_by_key(|name| name.as_str());
-        Self { names, domain: domain(head) }
+        Self { names, domain: hosts.domain(head) }
     }
 
     /// Returns what the versions up to 0.1.16 compared, if that was less.
@@ -60,25 +80,19 @@ impl<'a> Credentials<'a> {
     }
 }
 
-/// Returns the domain that the client called, without its port. An address or a name without a dot does not count,
-/// because a load balancer may put each instance's own there.
-fn domain(head: &Parts) -> Option<&str> {
-    let (mut forwarded_host, mut forwarded, mut own) = (None, None, None);
-    // Comparing a few names is cheaper than hashing three.
-    for (name, value) in &head.headers {
-        let first = match name.as_str() {
-            "x-forwarded-host" => &mut forwarded_host,
-            "forwarded" => &mut forwarded,
-            "host" => &mut own,
-            _ => continue,
-        };
-        *first = first.or(value.to_str().ok());
+impl<'a> Hosts<'a> {
+    /// Returns the domain that the client called, without its port. An address or a name without a dot does not count,
+    /// because a load balancer may put each instance's own there.
+    fn domain(self, head: &'a Parts) -> Option<&'a str> {
+        let text = |value: Option<&'a HeaderValue>| value?.to_str().ok();
+        let host = text(self.forwarded_host).or_else(|| host_in(text(self.forwarded)?));
+        let host = host.or_else(|| sent_uri(head).host()).or_else(|| text(self.own))?;
+        // Each further proxy appends to `X-Forwarded-Host`.
+        let end = host.bytes().position(|byte| matches!(byte, b',' | b':')).unwrap_or(host.len());
+        let name = host[..end].trim_ascii().trim_end_matches('.');
+        let dot = name.bytes().rposition(|byte| byte == b'.')?;
+        name.as_bytes()[dot + 1].is_ascii_alphabetic().then_some(name)
     }
-    let host = forwarded_host.or_else(|| host_in(forwarded?)).or_else(|| sent_uri(head).host()).or(own)?;
-    // Each further proxy appends to `X-Forwarded-Host`.
-    let name = host.split([',', ':']).next()?.trim().trim_end_matches('.');
-    let (_, last) = name.rsplit_once('.')?;
-    last.starts_with(|first: char| first.is_ascii_alphabetic()).then_some(name)
 }
 
 /// Returns the host in the first element of a `Forwarded` header (RFC 7239).
@@ -89,18 +103,13 @@ fn host_in(forwarded: &str) -> Option<&str> {
 
 /// Compares whole words, because these are parts of too many others.
 fn names_tenant(name: &HeaderName) -> bool {
-    name.as_str().split(['-', '_']).any(|word| {
-        matches!(word, "company" | "customer" | "merchant" | "org" | "organisation" | "organization")
-            || matches!(word, "project" | "shop" | "team" | "workspace")
+    name.as_str().as_bytes().split(|byte| matches!(byte, b'-' | b'_')).any(|word| {
+        matches!(word, b"company" | b"customer" | b"merchant" | b"org" | b"organisation" | b"organization")
+            || matches!(word, b"project" | b"shop" | b"team" | b"workspace")
     })
 }
 
 fn is_credential(name: &HeaderName) -> bool {
-    // Nearly every request has these.
-    if matches!(name.as_str(), "host" | "content-type" | "content-length" | "accept" | "accept-encoding" | "user-agent")
-    {
-        return false;
-    }
     let text = name.as_str().as_bytes();
     // Looks at each letter once, because this runs for each header of each request.
     let begins = |at: usize, words: &[&[u8]]| words.iter().any(|word| text[at..].starts_with(word));
