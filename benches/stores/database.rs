@@ -1,7 +1,7 @@
 //! Starts a store's database in a temporary folder. Commits use fsync, except on Redis.
 
 use std::{
-    fs,
+    fs, io,
     net::TcpListener,
     os::unix::{
         fs::{MetadataExt, chown},
@@ -14,7 +14,7 @@ use std::{
 
 use clap::ValueEnum;
 
-use crate::{Outcome, network, store};
+use crate::{Outcome, store};
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
@@ -63,14 +63,15 @@ pub struct Database {
 }
 
 impl Database {
-    pub async fn start(kind: Kind, parent: &Path, delay: Duration) -> Outcome<Self> {
+    /// `proxy` gets the server's port, and returns the port to connect to.
+    pub async fn start(kind: Kind, parent: &Path, proxy: impl FnOnce(u16) -> io::Result<u16>) -> Outcome<Self> {
         const PATIENCE: Duration = Duration::from_secs(60);
         /// PostgreSQL and MariaDB refuse to run as root.
         const NOBODY: u32 = 65534;
 
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let folder = parent.canonicalize()?.join(format!("idempotency-bench-{port}"));
-        let entrance = if delay.is_zero() { port } else { network::delayed(port, delay)? };
+        let entrance = proxy(port)?;
         let (script, url) = match kind {
             Kind::Memory => ("", "memory:".to_owned()),
             Kind::Sqlite => ("", format!("sqlite:{}/bench", folder.display())),

@@ -5,6 +5,8 @@
 
 mod charge;
 mod database;
+#[cfg(feature = "growth")]
+mod growth;
 mod latency;
 mod measured;
 mod network;
@@ -111,6 +113,8 @@ enum Question {
     First,
     /// The purge's throughput, and how much the purge slows new payments. Needs a SQL store.
     Purge,
+    /// The cost of each feature at ten times its usual size, relative to the usual size.
+    Growth,
 }
 
 fn main() -> Outcome<()> {
@@ -152,7 +156,12 @@ fn main() -> Outcome<()> {
     Builder::new_current_thread().enable_all().build()?.block_on(async {
         for &delay in &options.delay {
             println!("With {delay:?} of latency added to each round trip to the store:");
-            let mut database = Database::start(options.store, &options.folder, delay).await?;
+            let proxy = |port| match options.question {
+                Question::Growth => network::counted(port),
+                _ if delay.is_zero() => Ok(port),
+                _ => network::delayed(port, delay),
+            };
+            let mut database = Database::start(options.store, &options.folder, proxy).await?;
             match options.question {
                 Question::Payment => {
                     database.servers = payment::names();
@@ -165,6 +174,10 @@ fn main() -> Outcome<()> {
                 Question::Latency => latency::compare(&mut database, &options, delay).await?,
                 Question::First => requests::compare(&mut database, &options).await?,
                 Question::Purge => purge::compare(&mut database, &options).await?,
+                #[cfg(feature = "growth")]
+                Question::Growth => growth::compare(&mut database, &options).await?,
+                #[cfg(not(feature = "growth"))]
+                Question::Growth => return Err("`growth` has to be the first argument".into()),
             }
         }
         Ok(())

@@ -1,12 +1,19 @@
-//! A proxy that adds network latency between the server and the database.
+//! Proxies between the server and the database, which add network latency or count bytes.
 
 use std::{
     io::{self, Read, Write},
     net::{Shutdown, TcpListener, TcpStream},
-    sync::{Arc, mpsc},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+        mpsc,
+    },
     thread,
     time::{Duration, Instant},
 };
+
+/// The bytes that [`counted`] has passed to its server.
+pub static SENT: AtomicUsize = AtomicUsize::new(0);
 
 /// Bytes for the server, and when they arrive. No bytes end the connection.
 type Packet = (Instant, Arc<TcpStream>, Vec<u8>);
@@ -16,8 +23,6 @@ type Packet = (Instant, Arc<TcpStream>, Vec<u8>);
 /// Packets travel side by side as on a wire, so a driver that pipelines keeps its advantage. This uses threads, because
 /// Tokio's timers round up to milliseconds.
 pub fn delayed(port: u16, delay: Duration) -> io::Result<u16> {
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    let own = listener.local_addr()?.port();
     let (wire, packets) = mpsc::channel::<Packet>();
     thread::spawn(move || {
         for (due, server, bytes) in packets {
@@ -25,14 +30,26 @@ pub fn delayed(port: u16, delay: Duration) -> io::Result<u16> {
             deliver(&server, &bytes);
         }
     });
+    proxy(port, move |server, bytes| _ = wire.send((Instant::now() + delay, Arc::clone(server), bytes.to_vec())))
+}
+
+/// Returns a port that leads to this one, and adds the bytes for the server to [`SENT`].
+pub fn counted(port: u16) -> io::Result<u16> {
+    proxy(port, |server, bytes| {
+        SENT.fetch_add(bytes.len(), Relaxed);
+        deliver(server, bytes);
+    })
+}
+
+fn proxy(port: u16, send: impl Fn(&Arc<TcpStream>, &[u8]) + Clone + Send + 'static) -> io::Result<u16> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let own = listener.local_addr()?.port();
     thread::spawn(move || {
         for client in listener.incoming().flatten().map(Arc::new) {
             // The database may still be starting.
             let Ok(server) = TcpStream::connect(("127.0.0.1", port)).map(Arc::new) else { continue };
-            let (wire, to) = (wire.clone(), Arc::clone(&server));
-            read(Arc::clone(&client), move |bytes| {
-                let _ = wire.send((Instant::now() + delay, Arc::clone(&to), bytes.to_vec()));
-            });
+            let (send, to) = (send.clone(), Arc::clone(&server));
+            read(Arc::clone(&client), move |bytes| send(&to, bytes));
             read(server, move |bytes| deliver(&client, bytes));
         }
     });
