@@ -69,6 +69,7 @@ mod grpc {
 mod faults {
     mod campaign;
     mod clients;
+    mod defaults;
     mod deployment;
     mod failover;
     mod fault;

@@ -51,6 +51,10 @@ impl<T: Send + 'static> Fleet<T> {
         Self { instances, addresses, gateway, deployment: Arc::new(deployment), http, traffic: Traffic::default() }
     }
 
+    pub(super) fn instance(&self, number: usize) -> &Shared {
+        &self.instances[number]
+    }
+
     pub(super) async fn url(&self, instance: usize) -> String {
         let address = until("the instance listens", async || self.addresses[instance].lock().unwrap().clone()).await;
         format!("http://{address}")
