@@ -54,10 +54,10 @@
 //! first attempt may have charged the card, and the second got 401 because the access token had expired in between. If
 //! you then resend the request without its key, it gets a new key, and the customer may pay twice.
 //!
-//! After a server crash, the key stays blocked until its lease ends. The policy's default
-//! [deadline](RetryPolicy::deadline) of 2 minutes covers this crate's default lease, but you have to raise it for the
-//! [production setup](crate::guide::production#survive-a-database-failover). If the policy does give up, get the key
-//! from [`SentKey`], and resend the request with that key later.
+//! After a server crash, the key stays blocked until its lease ends, which the policy's default
+//! [deadline](RetryPolicy::deadline) of 5 minutes covers. A plain handler does not run again then, so the last response
+//! is 409 `outcome-unknown` without `Retry-After`. In that case, check whether the request took effect before you use a
+//! new key. If the policy does give up, get the key from [`SentKey`], and resend the request with that key later.
 //!
 //! If a duplicate payment would be serious, generate the key before the first attempt, save it with the order, and add
 //! it to the request yourself. You can then resend the same request until you get a response, even from another process

@@ -46,20 +46,21 @@
 //! # }
 //! ```
 //!
-//! [`recommended`](IdempotencyLayer::recommended) selects the defaults for production. [`scope_from`] tells the layer
-//! who the caller is, so that each user has their own keys and never gets another user's response. With this
-//! configuration, the layer handles a POST or PATCH as follows:
+//! [`recommended`](IdempotencyLayer::recommended) lets a duplicate wait, and lets a client correct an invalid request.
+//! [`scope_from`] tells the layer who the caller is, so that each user has their own keys and never gets another user's
+//! response. With this configuration, the layer handles a POST or PATCH as follows:
 //!
 //! | The request has | What happens |
 //! | --- | --- |
 //! | a new key | The handler runs to its end, even if the client disconnects. [Most responses](guide::behaviour#which-responses-are-stored) are stored, with a TTL of 24 hours. |
 //! | the key of a finished request | The client gets the stored response, without `Set-Cookie` and with `Idempotent-Replayed: true`. |
-//! | the key of a running request | The duplicate waits for the first request's response, and gets 409 after 35 seconds. |
+//! | the key of a running request | The duplicate waits for the first request's response, and gets 409 after 25 seconds. |
 //! | a used key, but different content | The layer rejects the request with 400. |
 //! | no key | The request passes through, but a handler that takes an [`Attempt`] rejects it with 400. |
 //!
-//! This is *plain mode*. If your process crashes in the middle of a request, the retry runs the whole handler again. If
-//! a second run would do harm, write a resumable handler.
+//! This is *plain mode*. A request runs at most once, so if your process crashes in the middle of it, the retry [gets
+//! 409 `outcome-unknown`](guide::concepts#what-a-crash-does), even if the handler had done nothing yet. If a request
+//! has to finish through a crash, write a resumable handler.
 //!
 //! # Write a resumable handler
 //!

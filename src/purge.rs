@@ -26,8 +26,8 @@ use crate::{
 
 /// Removes expired records from a store, in batches that keep each statement short.
 ///
-/// A [`recommended`](crate::IdempotencyLayer::recommended) layer or `Once` purges its store automatically, unless you
-/// call [`without_purge`](crate::IdempotencyLayer::without_purge). That purge backs off, up to an hour, while it finds
+/// Every layer and `Once` purges its store automatically, unless you call
+/// [`without_purge`](crate::IdempotencyLayer::without_purge). That purge backs off, up to an hour, while it finds
 /// nothing and no guarded request arrives. A `Purge` that you run yourself keeps its interval.
 ///
 /// A purge only reclaims space, because an expired record counts as absent whether or not it has been purged. It never

@@ -86,8 +86,8 @@ pub(crate) async fn create(
 ) -> Result<impl IntoResponse, Problem> {
     let Json(order) = order.ok().filter(|order| order.is_valid()).ok_or(Order::INVALID)?;
 
-    // Call your payment gateway here. If `attempt.is_rerun()`, an earlier run was interrupted and may have charged the
-    // card, so look the charge up at the gateway first.
+    // Call your payment gateway here. In transactional mode, a retry after a crash runs this again. So if
+    // `attempt.is_rerun()`, look the charge up at the gateway first.
     sleep(shop.delay.max(requested_delay(&headers))).await;
 
     let charge = Charge::new(format!("ch_{}", Uuid::new_v4().simple()), order, attempt.as_ref());

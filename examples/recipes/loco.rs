@@ -20,7 +20,6 @@ pub fn routes(
     ctx: &AppContext,
     account: impl Fn(&Parts) -> Option<Scope> + Send + Sync + 'static,
 ) -> Routes {
-    // `recommended` also deletes expired keys, or the table would grow forever.
     let layer = IdempotencyLayer::new(store(ctx)).recommended().scope(account);
     let create_charge = async |amount: String| format::text(&amount);
     Routes::at("v1/charges").post("/", create_charge).layer(layer)

@@ -3,7 +3,7 @@
 //! A POST that takes longer than `limit` gets 202 while its handler continues, and the client then polls the response's
 //! `Location` with the same `Idempotency-Key` header. A request gets no 202 until its handler has started, or if its
 //! key is not in that header. Set `limit` and the layer's `wait` below the timeout of your proxy. Requests are not
-//! stored, so after a crash the client has to send its request again.
+//! stored, so after a crash only a retry can resume a resumable handler, and a plain one has an unknown outcome.
 //!
 //! The status route finds the caller's keys by a `Scope` that your authentication, outside of this router, puts into
 //! the request's extensions. Give the layer the same scope, for example with

@@ -60,7 +60,7 @@ impl Outcome {
     /// 429 and 503, which say that the server has not carried out the request, and [`Done`](Self::Done) for all others.
     ///
     /// When you call this method inside a layer's [`outcome`](crate::IdempotencyLayer::outcome) function, it returns
-    /// that layer's default instead. That default includes the rules of
+    /// that layer's default instead. That default includes the release of the key after a 401, and the rules of
     /// [`recommended`](crate::IdempotencyLayer::recommended) and of a preset, so your function can fall back on it.
     ///
     /// ```

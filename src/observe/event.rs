@@ -105,9 +105,9 @@ pub(crate) enum Event<'a> {
     PasswordInFingerprint(&'a str),
     /// A preset has replaced the scope function of the layer.
     ScopeReplaced,
-    /// The list for `never_replay` lacks `Set-Cookie`.
+    /// `never_replay([])` stores cookies without encryption.
     CookiesReplayed,
-    /// A recommended layer has stored a success without its `Set-Cookie`.
+    /// The layer has stored a success without its `Set-Cookie`.
     CookieNotReplayed,
     /// A webhook got a non-retryable rejection. The texts are the rejection's name and detail.
     WebhookRejected(&'static str, &'a str),
@@ -123,13 +123,13 @@ pub(crate) enum Event<'a> {
     AuthErrorStored(&'a RecordId),
     /// A recommended layer has a store that loses its keys at a restart.
     StoreInMemory,
-    /// A request without a key has passed a recommended layer.
+    /// A request without a key has passed the layer.
     KeyMissing,
-    /// A recommended layer has rejected a duplicate that could not wait any longer.
+    /// The layer has rejected a duplicate that could not wait any longer.
     DuplicateRejected(&'a RecordId),
-    /// A recommended layer has stored only the status of a response.
+    /// The layer has stored only the status of a response.
     OnlyStatusStored(&'a RecordId),
-    /// A recommended layer has stored a 5xx or 408.
+    /// The layer has stored a 5xx or 408.
     ServerErrorStored(&'a RecordId),
     /// A form with other values got the response of its first submission.
     FormChangesIgnored(&'a RecordId),

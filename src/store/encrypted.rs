@@ -26,8 +26,9 @@ use cipher::RecordCipher;
 
 /// A store wrapper that encrypts responses and the results of steps before the inner store saves them.
 ///
-/// Use it if your responses contain tokens or personal data. If your requests contain passwords, also call
-/// [`keyed_fingerprint`](crate::IdempotencyLayer::keyed_fingerprint) on the layer.
+/// Use it if your responses contain tokens or personal data, or if your requests contain passwords. A layer on this
+/// store also keys its fingerprints, so that nobody can guess a password against them. A resumable layer does that only
+/// if you call [`keyed_fingerprint`](crate::IdempotencyLayer::keyed_fingerprint).
 ///
 /// Each response is encrypted with XChaCha20-Poly1305 and a random 192-bit nonce. There is no counter to maintain, so
 /// any number of instances can share an encryption key. The ciphertext is bound to its scope, idempotency key and
@@ -72,7 +73,7 @@ use cipher::RecordCipher;
 /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let keys = std::env::var("IDEMPOTENCY_ENCRYPTION_KEYS")?.parse()?;
 /// let store = EncryptedStore::new(MemoryStore::new(), keys);
-/// let layer = IdempotencyLayer::new(store).keyed_fingerprint();
+/// let layer = IdempotencyLayer::new(store);
 /// # Ok(()) }
 /// # }
 /// ```

@@ -97,7 +97,9 @@ async function exchange(path, { key, amount, customer, refund }, { delay, crash,
     const text = await response.text();
     const { id, attempt, detail } = JSON.parse(text);
     const raw = message(`HTTP/1.1 ${response.status} ${response.statusText}`, response.headers, text);
-    return { kind: kindOf(response), status: response.status, charge: id, attempt, detail, sent, raw };
+    const isUnknown = response.status === 409 && text.includes("outcome-unknown");
+    const kind = isUnknown ? "failed" : kindOf(response);
+    return { kind, isUnknown, status: response.status, charge: id, attempt, detail, sent, raw };
   } catch {
     return {
       kind: "failed",

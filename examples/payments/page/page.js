@@ -76,12 +76,13 @@ const actions = {
     card.say(
       "The server crashed during the charge. A key that outlives the crash is blocked for 30 s, or for --lease-ms.",
     );
-    const { charge, attempt } = await card.sendUntilDone(mine);
+    const { charge, attempt, isUnknown } = await card.sendUntilDone(mine);
     const again = before && (await card.sendUntilDone(before));
     if (charge) paid = mine;
     await end(
       card,
       "The server crashed during the charge, and started again.",
+      isUnknown && "In plain mode, the layer cannot tell whether the card was charged, so it rejects the retry.",
       attempt > 1 && `The store still had the key, so the handler saw that this was attempt ${attempt}.`,
       attempt === 1 && "The keys were in memory and are lost. To keep them, add --store sqlite:payments.db",
       again?.kind === "replayed" && "The payment before the crash was not charged again.",

@@ -16,14 +16,14 @@ use crate::{
 /// The key options that most services set.
 impl<S> IdempotencyLayer<S> {
     /// Sets the function that returns a request's [`Scope`]: the tenant, account or user that its key belongs to.
-    /// Default: all requests share one scope, and the caller's credentials are part of the fingerprint.
+    /// Default: all requests share one scope, and the caller's credentials and tenant are part of the fingerprint.
     ///
     /// If the function returns `None` or an empty scope, the request is rejected with 401.
     ///
     /// Even without a scope, no caller gets a response that was stored for other credentials. But if two callers use
-    /// the same key, the second request is rejected as a mismatch. A retry is also rejected if a token or cookie has
-    /// changed since the first request; see [`Fingerprinter`](crate::Fingerprinter). If all your callers may share keys
-    /// and responses, return the same scope for every request.
+    /// the same key, the second request is rejected as a mismatch. A retry is also rejected if a token, a cookie or the
+    /// domain has changed since the first request; see [`Fingerprinter`](crate::Fingerprinter). If all your callers may
+    /// share keys and responses, return the same scope for every request.
     ///
     /// Derive the scope only from data that your authentication middleware has verified, never from a value that the
     /// client can choose. That middleware has to run before this layer. If you authenticate in an extractor or a

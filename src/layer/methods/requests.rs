@@ -102,7 +102,7 @@ impl<S> IdempotencyLayer<S> {
 ///     .methods([Method::POST, Method::DELETE])
 ///     .key_headers([HeaderName::from_static("x-request-id")])
 ///     .require_key()
-///     .fingerprint(Fingerprinter::new().canonical_json())
+///     .fingerprint(Fingerprinter::new().header(HeaderName::from_static("dry-run")))
 ///     .request_limit(64 * 1024);
 /// # }
 /// ```
@@ -173,7 +173,8 @@ impl<S> IdempotencyLayer<S> {
     }
 
     /// Sets which parts of a retry must match the first request. Default: the method, path, query, `Content-Type` and
-    /// body, and also the credentials if no scope is set. See [`Fingerprinter`].
+    /// body, and also the credentials and the tenant if no scope is set. They are compared by meaning; see
+    /// [`Fingerprinter`].
     #[must_use]
     pub fn fingerprint(self, fingerprinter: Fingerprinter) -> Self {
         self.change(|options| options.own.fingerprints.push(fingerprinter))
@@ -181,14 +182,15 @@ impl<S> IdempotencyLayer<S> {
 
     /// Stores an HMAC of each request's fingerprint, under the current key of the layer's
     /// [`EncryptedStore`](crate::EncryptedStore), so that nobody who reads the store can guess a password offline.
-    /// Default: off. See that store for an example.
+    /// Default: on with an `EncryptedStore`, unless the layer is [resumable](Self::resumable). A resumable layer needs
+    /// this call, because its step keys then depend on the encryption key, as described below.
     ///
     /// The same retries match as before, so this option combines with every [`fingerprint`](Self::fingerprint) and
     /// preset, in any order. It does not cover the [`input`](crate::OnceKey::input) of a `Once`, and has no effect
     /// while the store [writes plain](crate::EncryptedStore::write_plain).
     ///
-    /// Every layer with an `EncryptedStore` recognizes both kinds of fingerprint, so you can turn this option on and
-    /// off in a running service.
+    /// Every layer with an `EncryptedStore` recognizes both kinds of fingerprint, so you can add or remove this option
+    /// in a running service.
     ///
     /// The keys that [steps](crate::Attempt::step) send to gateways stay the same for as long as the record exists. If
     /// it has expired, or was lost, released or forgotten, a retry sends new keys if this option or the current

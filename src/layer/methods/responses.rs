@@ -39,7 +39,7 @@ impl<S> IdempotencyLayer<S> {
     }
 
     /// Sets how long the layer buffers an incomplete response before it starts streaming it to the client. Default:
-    /// 30 s, or the [lease](Self::lease) if that is shorter.
+    /// 5 s, or 30 s in transactional mode, or the [lease](Self::lease) if that is shorter.
     ///
     /// The time counts from the first moment at which the layer has to wait for the body.
     ///
@@ -83,8 +83,8 @@ impl<S> IdempotencyLayer<S> {
     /// accept both forms, and you never have to name them.
     ///
     /// The names are added to the excluded headers. An empty list instead clears them, so `never_replay([])` replays
-    /// cookies. The layer then logs one warning unless its store is an `EncryptedStore`, because anyone who can read the
-    /// store could use a session cookie.
+    /// cookies. The layer then logs one warning unless its store is an `EncryptedStore`, because anyone who can read
+    /// the store could use a session cookie.
     ///
     /// The layer warns once for each route whose stored success loses a cookie. Pass `Set-Cookie` to this method if
     /// that loss is intended.

@@ -7,10 +7,11 @@ use crate::{
     store::{Store, TransactionalStore},
 };
 
-/// Transactional mode, a variant of plain mode. A [resumable](Self::resumable) handler writes in `commit` instead.
+/// Transactional mode. A [resumable](Self::resumable) handler writes in `commit` instead.
 impl<S: Store> IdempotencyLayer<S> {
     /// Creates a layer like [`new`](Self::new) that also gives each handler a transaction on the store's database. The
-    /// handler's writes and the stored response commit atomically.
+    /// handler's writes and the stored response commit atomically. After a crash, the retry runs the whole handler
+    /// again unless they have committed, so make no other side effect outside of a step.
     ///
     /// **A successful response commits the writes, even after an early `return Ok(..)`**, where sqlx alone would roll
     /// back. To discard the writes, return an error or call `rollback` on the transaction. Never send SQL that commits
@@ -22,9 +23,9 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// The layer commits the transaction if the response has a 2xx or 3xx status and is to be stored. The commit
     /// happens after the response is complete and before it is sent. After any other response, an error, a panic or an
-    /// incomplete body, the layer rolls the transaction back, and then treats the key as it would without a
-    /// transaction. To commit despite an error status or a gRPC error, add [`Outcome::Done`](crate::Outcome::Done) to
-    /// the response's extensions.
+    /// incomplete body, the layer rolls the transaction back, and the [status
+    /// decides](crate::guide::behaviour#which-responses-are-stored) what happens to the key. To commit despite an error
+    /// status or a gRPC error, add [`Outcome::Done`](crate::Outcome::Done) to the response's extensions.
     ///
     /// If the commit fails, all writes are rolled back, and the client gets 503
     /// ([`NotCommitted`](crate::Rejection::NotCommitted)) instead of the handler's response. The run counts as

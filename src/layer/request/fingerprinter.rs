@@ -36,8 +36,8 @@ type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
 ///   header whose name contains `account`, `auth`, `cert`, `client-id`, `consumer`, `credential`, `email`, `identity`,
 ///   `jwt`, `key`, `password`, `principal`, `secret`, `session`, `tenant`, `token` or `user`, such as `Authorization`
 ///   and `X-Api-Key`.
-/// * The tenant, unless the layer has a scope. That is the domain in `X-Forwarded-Host`, `Forwarded` or `Host`, and each
-///   header whose name has the word `company`, `customer`, `merchant`, `org`, `organisation`, `organization`,
+/// * The tenant, unless the layer has a scope. That is the domain in `X-Forwarded-Host`, `Forwarded` or `Host`, and
+///   each header whose name has the word `company`, `customer`, `merchant`, `org`, `organisation`, `organization`,
 ///   `project`, `shop`, `team` or `workspace`. A port, an IP address and a name without a dot do not count.
 ///
 /// Because the credentials are included, a second caller who sends the same request with the same key is rejected as a

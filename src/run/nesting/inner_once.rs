@@ -49,7 +49,7 @@ pub(crate) struct Nested {
 }
 
 impl Origin {
-    /// Returns the work that is being polled, unless that is in plain mode.
+    /// Returns the work that is being polled.
     pub(crate) fn current() -> Option<Self> {
         let tracked = TRACKED.try_with(Clone::clone).ok()??;
         let resumable = RESUMABLE.try_with(Arc::clone).ok();

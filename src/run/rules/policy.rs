@@ -272,6 +272,10 @@ pub enum OnOutage {
 /// A run is interrupted if its process dies, if the handler panics or the service returns an error, or if the response
 /// has [`Outcome::Interrupted`](crate::Outcome::Interrupted).
 ///
+/// Unless you pass a variant to [`on_abandoned`](crate::IdempotencyLayer::on_abandoned), [the mode
+/// decides](crate::guide::concepts#what-a-crash-does). A plain layer then runs a request at most once, which no variant
+/// stands for, although `OnAbandoned::default()` is `Rerun`.
+///
 /// With `OnAbandoned::Refuse` or `ask`, abandoned keys never expire, so monitor how many there are. A client that can
 /// provoke failures can fill the store with them. A stalled database can leave some behind too: if more than 65,536
 /// claims fail at once, the layer cannot clean up all of them, and you may have to release keys whose requests never
@@ -280,11 +284,13 @@ pub enum OnOutage {
 #[non_exhaustive]
 pub enum OnAbandoned {
     /// The next retry runs the handler again. The handler can detect this with
-    /// [`Attempt::is_rerun`](crate::Attempt::is_rerun).
+    /// [`Attempt::is_rerun`](crate::Attempt::is_rerun). For plain work, the default lease is then 180 s, so that a
+    /// database failover does not cause a second run.
     #[doc(alias = "at_least_once")]
     #[default]
     Rerun,
-    /// Retries are blocked with 409 (`outcome-unknown`) until you reconcile the key.
+    /// Retries are blocked with 409 (`outcome-unknown`) until you reconcile the key. Unlike the default of a plain
+    /// layer, this also applies after a step or `Outcome::Interrupted`, and the key never expires.
     ///
     /// You can [record a step's result](crate::IdempotencyLayer::settle_step) so that the work resumes, or
     /// [`settle`](crate::IdempotencyLayer::settle) or [`release`](crate::IdempotencyLayer::release) the key.
@@ -302,7 +308,7 @@ impl OnAbandoned {
     ///
     /// The callback runs when a retry finds an abandoned record, before the handler runs.
     ///
-    /// This example prevents a second charge by a handler in plain mode that cannot be changed to use
+    /// This example finds out the outcome for a handler in plain mode that cannot be changed to use
     /// [steps](crate::Attempt::step). The lookup must be conclusive: if it misses a charge that is still being
     /// processed, the handler charges again. A gateway's search results can lag, so the handler saves the time before
     /// it sends a charge, and the callback allows a rerun only after the charge [would have

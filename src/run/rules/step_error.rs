@@ -67,7 +67,7 @@ pub enum StepError<E> {
     Lost,
     /// The store could not read or write the step's result. If the step ran, the next attempt may run it again.
     ///
-    /// This error does not block later steps, so pass it on. Otherwise an order can be both booked and refunded.
+    /// This error does not always block later steps, so pass it on. Otherwise an order can be both booked and refunded.
     Store(StoreError),
     /// The step has finished and will not run again, but its result is too large or does not survive a round trip
     /// through JSON. The message says which.

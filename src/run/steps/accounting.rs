@@ -83,9 +83,6 @@ impl Attempt {
     ///
     /// A [recovery function](crate::IdempotencyLayer::recover) can use this list to find out what is left to do.
     ///
-    /// Without `recommended` or `recover`, a step is saved only when it finishes. After a crash, the step that follows
-    /// the listed steps may therefore have had a side effect too.
-    ///
     /// # Errors
     ///
     /// Fails if the store fails, or if another run has taken over the key.

@@ -47,6 +47,7 @@ impl RedisStore<ManagedRedis> {
     /// [`OnOutage::Proceed`](crate::OnOutage::Proceed) **they all run unprotected**. The store logs the warning
     /// `store_configuration` when the server first rejects its password. To learn of any such mistake at startup, still
     /// call [`check`](Self::check), and log its error instead of returning it. It waits up to 5 s for a connection.
+    /// While the server [evicts keys](Self::allow_eviction), guarded requests get 503 even if the layer fails open.
     ///
     /// ```no_run
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -90,7 +91,8 @@ impl RedisStore<ManagedRedis> {
     ///
     /// # Errors
     ///
-    /// Fails if no node can be reached, or if the nodes reject the password.
+    /// Fails if no node can be reached, if the nodes reject the password, or if a primary [evicts
+    /// keys](Self::allow_eviction).
     pub fn connect_cluster(client: ClusterClient) -> Connecting {
         Self::connect_with(move || {
             let client = client.clone();
@@ -137,7 +139,7 @@ impl RedisStore<ManagedRedis> {
     /// # Errors
     ///
     /// Fails if an address is invalid, if no sentinel knows the name, if the sentinels do not agree within 4 s, or if
-    /// the primary cannot be reached or rejects the password.
+    /// the primary cannot be reached, rejects the password or [evicts keys](Self::allow_eviction).
     pub fn connect_sentinel(
         sentinels: impl IntoIterator<Item: IntoConnectionInfo>,
         primary: impl IntoConnectionInfo,
@@ -187,7 +189,7 @@ impl RedisStore<ManagedRedis> {
     ///
     /// # Errors
     ///
-    /// Fails if the first call of `open` fails.
+    /// Fails if the first call of `open` fails, or if the server [evicts keys](Self::allow_eviction).
     pub fn connect_with<F, C, E>(open: impl Fn() -> F + Send + Sync + 'static) -> Connecting
     where
         F: Future<Output = Result<C, E>> + Send + 'static,
