@@ -7,7 +7,8 @@ use tower_idempotency::{Fingerprinter, IdempotencyLayer, KeySyntax, MemoryStore,
 
 type Layer = IdempotencyLayer<MemoryStore>;
 
-const FINGERPRINT: &str = "the method, path, query, Content-Type and body, and also the credentials if no scope is set";
+const FINGERPRINT: &str =
+    "the method, path, query, Content-Type and body, and also the credentials and the tenant if no scope is set";
 
 /// The default of each option, in the words of its documentation.
 const DEFAULTS: &[(&str, &str)] = &[
@@ -21,16 +22,16 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("scope_async", "no scope"),
     ("scope_cookie", "no scope"),
     ("fingerprint", FINGERPRINT),
-    ("keyed_fingerprint", "off"),
+    ("keyed_fingerprint", "on with an EncryptedStore"),
     ("request_limit", "2 MiB"),
     ("response_limit", "1 MiB"),
-    ("response_time", "30 s, or the lease(Self::lease) if that is shorter"),
+    ("response_time", "5 s"),
     ("stream_grace_period", "10 min"),
     ("lease", "30 s"),
     ("retention", "24 h"),
     ("wait", "no wait"),
-    ("max_waiters", "no limit"),
-    ("on_abandoned", "OnAbandoned::Rerun"),
+    ("max_waiters", "1000"),
+    ("on_abandoned", "not set"),
     ("recover", "none"),
     ("recover_after", "5 minutes"),
     ("without_purge", "not set"),
@@ -88,17 +89,16 @@ fn set(layer: Layer, option: &str, value: &str) -> Option<Layer> {
     Some(match (option, value) {
         ("methods", _) => layer.methods(list().map(|name| name.parse().unwrap())),
         ("key_headers", _) => layer.key_headers(headers()),
-        ("never_replay", _) => layer.never_replay(headers()),
         ("request_limit", _) => layer.request_limit(bytes()),
         ("response_limit", _) => layer.response_limit(bytes()),
         ("lease", _) => layer.lease(time()),
         ("retention", _) => layer.retention(time()),
         ("recover_after", _) => layer.recover_after(time()),
         ("repeat_steps_for", _) => layer.repeat_steps_for(time()),
+        ("response_time", _) => layer.response_time(time()),
         ("store_timeout", _) => layer.store_timeout(time()),
         ("stream_grace_period", _) => layer.stream_grace_period(time()),
         ("key_syntax", "KeySyntax::new()") => layer.key_syntax(KeySyntax::new()),
-        ("on_abandoned", "OnAbandoned::Rerun") => layer.on_abandoned(OnAbandoned::Rerun),
         ("on_outage", "OnOutage::Refuse") => layer.on_outage(OnOutage::Refuse),
         ("profile", "Profile::Default") => layer.profile(Profile::Default),
         ("fingerprint", FINGERPRINT) => layer.fingerprint(Fingerprinter::new()),
@@ -136,19 +136,20 @@ fn every_documented_default_is_the_real_one() {
             continue;
         }
         let field = match (option, value) {
-            ("max_steps", steps) => &format!("{steps},"),
+            ("max_steps" | "max_waiters", number) => &format!("{number},"),
+            ("never_replay", "Set-Cookie") => r#"["set-cookie"]"#,
+            ("on_abandoned", "not set") if defaults.contains(" at_most_once: true") => continue,
             (_, "no preset") if defaults.contains(" preset: None") => continue,
             // These setters share a field.
             (_, "no scope" | "all requests share one scope") if defaults.contains(" scope: None") => continue,
             ("recover", "none") if defaults.contains(" recovered: []") => continue,
-            ("keyed_fingerprint", "off") => "None",
+            // This layer's store is not encrypted.
+            ("keyed_fingerprint", "on with an EncryptedStore") => "None",
             (_, "off" | "a request without a key passes through unguarded") => "false",
             (_, "none" | "no limit" | "no wait") | ("outcome", "Outcome::of") => "None",
-            ("response_time", "30 s, or the lease(Self::lease) if that is shorter") => "30s",
             ("rejection_response", "problem documents") => "None",
-            ("without_purge" | "without_search", "not set") if recommended.contains("purges: true, searches: true") => {
-                continue;
-            }
+            ("without_purge", "not set") if defaults.contains(" purges: true") => continue,
+            ("without_search", "not set") if recommended.contains(" searches: true") => continue,
             _ => panic!("`set` cannot check that the default of {option} is {value}"),
         };
         assert!(defaults.contains(&format!(" {option}: {field}")), "the default of {option} is not {value}");
@@ -158,11 +159,13 @@ fn every_documented_default_is_the_real_one() {
 #[test]
 fn every_default_that_a_mode_changes_is_documented_as_it_is() {
     let setters = setters();
-    let layer = Layer::new(MemoryStore::new()).lease(Duration::from_secs(7));
+    let layer = Layer::new(MemoryStore::new());
+    let short = layer.clone().lease(Duration::from_secs(3));
     for (option, documented, layer, field) in [
-        ("response_time", "or the lease", layer.clone(), "7s"),
-        ("wait", "the default is the lease plus 5 s.", layer.clone().recommended(), "Some(12s)"),
-        ("max_waiters", "or 1,000 if the layer is recommended", layer.clone().recommended(), "Some(1000)"),
+        ("lease", "or 180 s where", layer.clone().on_abandoned(OnAbandoned::Rerun), "180s"),
+        ("response_time", "or the lease", short.clone(), "3s"),
+        ("wait", "the default is 25 s.", short.clone().recommended(), "Some(25s)"),
+        ("wait", "it is then the lease plus 5 s", short.resumable(), "Some(8s)"),
         ("run_timeout", "or 30 minutes with resumable", layer.resumable(), "Some(1800s)"),
     ] {
         assert!(setters[option].contains(documented), "the setter of {option} does not state {documented}");

@@ -18,7 +18,7 @@ const ENDINGS: [&str; 22] = [
     "429", "500", "503", "504", "panic", "error",
 ];
 
-/// These endings have no response, and always interrupt the run.
+/// These endings have no response, and count as a crash.
 const WITHOUT_RESPONSE: [&str; 2] = ["panic", "error"];
 
 const BEFORE: &str = "before the response";
@@ -58,7 +58,8 @@ impl Table {
 
     fn cell(&self, column: &str, before: &str, ending: &str) -> &str {
         if WITHOUT_RESPONSE.contains(&ending) {
-            return "interrupted";
+            let is_plain = matches!(column, "`new`" | "`recommended`");
+            return if is_plain && before == NOTHING { "blocked" } else { "interrupted" };
         }
         let row = self.row(before, ending).unwrap_or_else(|| panic!("no row has {ending} after \"{before}\""));
         if column == "`recommended`" && before == NOTHING {
@@ -128,6 +129,7 @@ where
         _ if retried.is_replay() => "stored",
         "1" => "released",
         "2" => "interrupted",
+        _ if retried.problem() == "outcome-unknown" => "blocked",
         _ => panic!("{ending}: {retried:?}"),
     };
 
@@ -243,18 +245,23 @@ mod on_sqlite {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn transactional_mode_follows_the_other_columns_without_recommended_and_before_begin() {
+    async fn transactional_mode_stores_server_errors_without_recommended_and_follows_recommended_before_begin() {
         let (table, folder) = (Table::read(), Folder::new());
         let (pool, store) = database(&folder).await;
         let layer = patient(IdempotencyLayer::transactional(store));
         let recommended = layer.clone().recommended();
         for ending in ENDINGS {
-            let commits = if table.cell(TRANSACTIONAL, NOTHING, ending).ends_with(COMMITS) { COMMITS } else { "" };
-            let expected = format!("{}{commits}", table.cell("`new`", NOTHING, ending));
+            let expected = match ending {
+                "503" => "released",
+                "408" | "500" | "504" => "stored",
+                _ => table.cell(TRANSACTIONAL, NOTHING, ending),
+            };
             assert_eq!(observe_writes(&layer, &pool, NOTHING, ending).await, expected, "{ending}");
 
             let seen = observe(&recommended, &new_key(), ending, |extensions| step(extensions, NOTHING)).await;
-            assert_eq!(seen, table.cell("`recommended`", NOTHING, ending), "{ending}");
+            // The mode alone decides what follows a crash.
+            let column = if WITHOUT_RESPONSE.contains(&ending) { TRANSACTIONAL } else { "`recommended`" };
+            assert_eq!(seen, table.cell(column, NOTHING, ending), "{ending}");
         }
     }
 }

@@ -1,33 +1,19 @@
-//! A slow body reaches its client in each printed setup that has a timeout in front of it, and what that costs.
+//! A slow body reaches its client through the timeout of the production setup, and what that costs.
 
 use axum::body::{Body, to_bytes};
-use support::{prelude::*, read, two_instances::printed};
+use support::{prelude::*, read};
 use tower_http::timeout::{ResponseBodyTimeoutLayer, TimeoutLayer};
 use tower_idempotency::RunToEndLayer;
 
-use crate::docs::readme::pages;
-
 const SECOND: Duration = Duration::from_secs(1);
-/// The production setup's timeout. The other pages choose their `wait` for a proxy with the same one.
+/// The production setup's timeout.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// More than `response_limit` in 100 s, so no retry could get the export.
 const ROW: usize = 20_000;
 
-/// Returns a layer with the times that some code sets.
-fn layer_of<S: Store>(code: &str, mut layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
-    layer = layer.recommended().scope(|_| Some("user/7".into()));
-    for (name, set) in
-        [("lease", IdempotencyLayer::lease as fn(_, _) -> _), ("response_time", IdempotencyLayer::response_time)]
-    {
-        if code.contains(&format!(".{name}(")) {
-            layer = set(layer, printed(code, name));
-        }
-    }
-    layer
-}
-
 fn production() -> IdempotencyLayer<MemoryStore> {
-    layer_of(&read("docs/production.md"), IdempotencyLayer::new(MemoryStore::new()))
+    assert!(!read("docs/production.md").contains(".response_time("), "these tests assume the default");
+    IdempotencyLayer::new(MemoryStore::new()).recommended().scope(|_| Some("user/7".into()))
 }
 
 /// Its handler takes 12 s, and its body then has a row after each of these pauses.
@@ -49,29 +35,16 @@ async fn fetch(app: &Router, headers: &[(&str, &str)]) -> Response<Body> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_export_of_100_s_arrives_whole_in_each_printed_setup() {
-    let mut setups = Vec::new();
-    for (name, page) in pages() {
-        let blocks = page.split("```").skip(1).step_by(2).filter(|block| block.contains(".wait(Duration::"));
-        setups.extend(blocks.map(|block| (name.clone(), block.to_owned(), TIMEOUT)));
-    }
-    assert_eq!(setups.len(), 4, "production.md, actix.md, and two in forms.md");
+async fn an_export_of_100_s_arrives_whole_through_the_timeout_of_each_example() {
     for (file, limit) in [("examples/production.rs", TIMEOUT), ("examples/postgres/main.rs", 20 * SECOND)] {
-        let code = read(file);
-        assert!(code.contains(&format!(" = Duration::from_secs({});", limit.as_secs())), "{file} has another timeout");
-        setups.push((file.to_owned(), code, limit));
+        let timeout = format!(" = Duration::from_secs({});", limit.as_secs());
+        assert!(read(file).contains(&timeout), "{file} has another timeout");
+        let response = fetch(&export(production(), vec![SECOND; 100], limit), &[]).await;
+        assert_eq!(response.status(), 200, "{file}");
+        assert_eq!(to_bytes(response.into_body(), usize::MAX).await.unwrap().len(), 100 * ROW, "{file}");
     }
-    let mut failures = Vec::new();
-    for (name, code, limit) in setups {
-        let app = export(layer_of(&code, IdempotencyLayer::new(MemoryStore::new())), vec![SECOND; 100], limit);
-        let response = fetch(&app, &[]).await;
-        if response.status() != 200 || to_bytes(response.into_body(), usize::MAX).await.unwrap().len() != 100 * ROW {
-            failures.push(name);
-        }
-    }
-    assert_eq!(failures, [""; 0]);
-    let default = layer_of("", IdempotencyLayer::new(MemoryStore::new()));
-    assert_eq!(fetch(&export(default, vec![SECOND; 100], TIMEOUT), &[]).await.status(), 504, "the control");
+    let patient = production().response_time(TIMEOUT);
+    assert_eq!(fetch(&export(patient, vec![SECOND; 100], TIMEOUT), &[]).await.status(), 504, "the control");
 }
 
 #[tokio::test(start_paused = true)]

@@ -35,7 +35,7 @@ async fn a_retry_finishes_a_half_applied_put_only_if_its_500_is_marked_as_interr
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_run_timeout_a_retry_repeats_a_commit_whose_reply_never_came() {
+async fn after_run_timeout_no_retry_repeats_a_commit_whose_reply_never_came() {
     let writes = Writes::default();
     let written = Arc::clone(&writes);
     let handler = async move || {
@@ -44,10 +44,10 @@ async fn after_run_timeout_a_retry_repeats_a_commit_whose_reply_never_came() {
     };
     let layer = layer(MemoryStore::new()).run_timeout(Duration::from_secs(20)).scope(|_| Some("user/7".into()));
     let app = Router::new().route("/", post(handler)).route_layer(layer);
-    for _ in 0..2 {
-        assert_eq!(send(&app, "POST /", "", "k", "{}").await.status, 503);
+    for rejection in ["timed-out", "outcome-unknown"] {
+        assert_eq!(send(&app, "POST /", "", "k", "{}").await.problem(), rejection);
     }
-    assert_eq!(*written.lock().unwrap(), ["note", "note"]);
+    assert_eq!(*written.lock().unwrap(), ["note"]);
 }
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn after_a_panic_a_422_no_longer_lets_the_client_correct_its_request() {
         assert!(attempt.is_rerun(), "the first run panics");
         if body == "{}" { StatusCode::UNPROCESSABLE_ENTITY } else { StatusCode::CREATED }
     };
-    let layer = layer(MemoryStore::new()).scope(|_| Some("user/7".into()));
+    let layer = layer(MemoryStore::new()).on_abandoned(OnAbandoned::Rerun).scope(|_| Some("user/7".into()));
     let app = Router::new().route("/", post(handler)).route_layer(layer).layer(CatchPanicLayer::new());
     for status in [500, 422, 422] {
         let answer = send(&app, "POST /", "", "k", "{}").await;

@@ -10,18 +10,17 @@ use tokio::{
 };
 use tower_idempotency::PostgresStore;
 
-use super::{failover::DEFAULT_LEASE, layer};
+use super::layer;
 
 /// The variable that turns the test's program into an instance.
 const SCALE: &str = "TOWER_IDEMPOTENCY_RESTART_SCALE";
 const OUTAGE: Duration = Duration::from_secs(60);
 
-/// Each lease has a route and a key of its name.
-const LEASES: [&str; 2] = ["printed", "default"];
+const LEASE: Duration = Duration::from_secs(30);
+const WAIT: Duration = Duration::from_secs(25);
 
-fn printed(option: &str) -> Duration {
-    support::two_instances::printed(&support::read("docs/production.md"), option)
-}
+/// Each has a route and a key of its name. The route `rerun` is the control, which shows that the lease has expired.
+const ROUTES: [&str; 2] = ["printed", "rerun"];
 
 /// Serves a handler that inserts a row, and does not respond until the standard input ends.
 async fn serve_in_this_process(scale: u32) {
@@ -35,10 +34,10 @@ async fn serve_in_this_process(scale: u32) {
         end_of_input.await;
         StatusCode::CREATED
     };
-    let layer = layer(store).scope(|_| Some("user/7".into())).wait(printed("wait") / scale);
+    let layer = layer(store).scope(|_| Some("user/7".into())).wait(WAIT / scale).lease(LEASE / scale);
     let app = Router::new()
-        .route("/printed", post(handler.clone()).route_layer(layer.clone().lease(printed("lease") / scale)))
-        .route("/default", post(handler).route_layer(layer.lease(DEFAULT_LEASE / scale)));
+        .route("/printed", post(handler.clone()).route_layer(layer.clone()))
+        .route("/rerun", post(handler).route_layer(layer.on_abandoned(OnAbandoned::Rerun)));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     println!("\nlistening on http://{}", listener.local_addr().unwrap());
     axum::serve(listener, app).await.unwrap();
@@ -53,15 +52,15 @@ fn instance(database_url: &str, scale: u32, input: Stdio) -> (Running, String) {
 }
 
 /// Repeats a request while its status is one of `retried`.
-async fn pay(url: &str, lease: &str, retried: &[u16]) -> Answer {
-    let request = Request::post(format!("{url}/{lease}")).header("idempotency-key", lease);
+async fn pay(url: &str, route: &str, retried: &[u16]) -> Answer {
+    let request = Request::post(format!("{url}/{route}")).header("idempotency-key", route);
     let request = request.body(Full::default()).unwrap();
     let http = Http::new(Version::Http1);
     let is_final = |answer: &Answer| !retried.contains(&answer.status.as_u16());
     until("a response", async || http.send(request.clone()).await.ok().filter(is_final)).await
 }
 
-/// Returns the keys of all rows, or `None` if a busy machine has stretched the outage beyond what the lease covers.
+/// Returns the keys of all rows, or `None` if a busy machine has stretched the outage beyond three times its length.
 async fn rows_after_restart(scale: u32) -> Option<Vec<String>> {
     let server = postgres::Server::own();
     let database = server.database().await;
@@ -72,9 +71,9 @@ async fn rows_after_restart(scale: u32) -> Option<Vec<String>> {
     let (_other, other_url) = instance(database.url(), scale, Stdio::null());
 
     let start = Instant::now();
-    for lease in LEASES {
+    for route in ROUTES {
         let url = owner_url.clone();
-        let client = tokio::spawn(async move { pay(&url, lease, &[409, 503]).await });
+        let client = tokio::spawn(async move { pay(&url, route, &[409, 503]).await });
         block_in_place(|| iter::from_fn(|| owner.next_line()).find(|line| line == "inserted")).unwrap();
         client.abort();
     }
@@ -85,24 +84,24 @@ async fn rows_after_restart(scale: u32) -> Option<Vec<String>> {
     // The other instance reconnects first, and gets the retries.
     proxy.silence(true);
     server.start().await;
-    join_all(LEASES.map(|lease| pay(&other_url, lease, &[503]))).await;
+    join_all(ROUTES.map(|route| pay(&other_url, route, &[503]))).await;
     proxy.heal();
     proxy.cut();
-    for lease in LEASES {
-        assert_eq!(pay(&other_url, lease, &[409, 503]).await.status, 201, "{lease}");
+    for route in ROUTES {
+        assert_eq!(pay(&other_url, route, &[409, 503]).await.status, 201, "{route}");
     }
     let is_in_time = start.elapsed() < 3 * OUTAGE / scale;
     is_in_time.then_some(database.pool(1).await.column("select idempotency_key from charges order by 1", 0).await)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restart_of_postgres_under_two_processes_runs_a_handler_twice_only_with_the_default_lease() {
+async fn a_restart_of_postgres_under_two_processes_runs_a_handler_once() {
     if let Ok(scale) = env::var(SCALE) {
         return serve_in_this_process(scale.parse().unwrap()).await;
     }
     for scale in [20, 5, 1] {
         if let Some(rows) = rows_after_restart(scale).await {
-            return assert_eq!(rows, ["default", "default", "printed"]);
+            return assert_eq!(rows, ["printed", "rerun", "rerun"]);
         }
     }
     panic!("the instances did not recover in time at any scale");
