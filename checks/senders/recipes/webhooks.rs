@@ -1,5 +1,3 @@
-use std::time::Duration;
-
 use axum::http::HeaderName;
 use standardwebhooks::Webhook;
 use tower_idempotency::{IdempotencyLayer, KeySource, Store};
@@ -13,9 +11,7 @@ pub fn standard<S: Store>(
     assert!(!key.is_empty(), "anyone could sign with an empty secret");
     let verifier = Webhook::new(key).expect("the secret is Base64");
     let id = KeySource::header(HeaderName::from_static("webhook-id"));
-    IdempotencyLayer::new(store)
-        .webhook(endpoint, id, move |head, body| {
-            verifier.verify(body, &head.headers).is_ok()
-        })
-        .lease(Duration::from_secs(180)) // Covers a store outage of 90 s.
+    IdempotencyLayer::new(store).webhook(endpoint, id, move |head, body| {
+        verifier.verify(body, &head.headers).is_ok()
+    })
 }
