@@ -108,7 +108,8 @@ impl Feature {
 
     pub fn content(self, size: usize) -> Content {
         // In descending order, so that they have to be sorted.
-        let list = |count: usize, item: fn(usize) -> String, comma| Vec::from_iter((0..count).rev().map(item)).join(comma);
+        let list =
+            |count: usize, item: fn(usize) -> String, comma| Vec::from_iter((0..count).rev().map(item)).join(comma);
         let typed = |media_type: &str, body| Content { header: ("content-type", media_type.to_owned()), body };
         match self {
             Self::Json => {
