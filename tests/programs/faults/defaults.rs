@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use support::calls::until;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use self::shop::{SETUP, Setup};
 use crate::faults::{
@@ -70,10 +73,10 @@ struct Counts {
 
 async fn run(deployment: Deployment, setup: Setup, what: &str, stop: fn(&mut Instance)) -> Counts {
     let fleet = Fleet::<()>::start(deployment, shop::TEST, &[(SETUP, serde_json::to_string(&setup).unwrap())]).await;
-    let mut waves = Vec::new();
     let fleet = &fleet;
     // Each wave of orders starts when the instance that the last wave has lost is back.
-    let stopped = &tokio::sync::watch::Sender::new(0);
+    let stopped = &watch::Sender::new(0);
+    let mut waves = Vec::new();
     for wave in 0..STOPS {
         waves.push(async move {
             stopped.subscribe().wait_for(|count| *count >= wave).await.unwrap();
