@@ -108,17 +108,30 @@ async fn an_endless_stream_is_dropped_after_its_grace_period() {
     assert_eq!(server.pay().await.status, 409);
 }
 
+/// Returns a body that fails, panics or is short, for the numbers 1 to 3.
+fn broken_body(number: u32) -> HttpResponse {
+    let start = stream::iter([Ok(Bytes::from("half"))]);
+    match number {
+        1 => HttpResponse::Ok().streaming(start.chain(stream::iter([Err(io::Error::other("broken"))]))),
+        2 => HttpResponse::Ok().streaming(start.chain(stream::poll_fn(|_| panic!("broken")))),
+        3 => HttpResponse::Ok().body(SizedStream::new(8, start)),
+        number => HttpResponse::Ok().body(format!("attempt {number}")),
+    }
+}
+
+#[actix_web::test]
+async fn a_body_that_fails_panics_or_is_short_blocks_the_retry() {
+    for number in 1..=3 {
+        let server = guarded(&layer(), move || async move { broken_body(number) });
+        server.pay().await;
+        server.pay().await.assert_blocked();
+    }
+}
+
 #[actix_web::test]
 async fn a_body_that_fails_panics_or_is_short_interrupts_the_run() {
-    let server = guarded(&layer(), async |attempt: Attempt| {
-        let start = stream::iter([Ok(Bytes::from("half"))]);
-        match attempt.number() {
-            1 => HttpResponse::Ok().streaming(start.chain(stream::iter([Err(io::Error::other("broken"))]))),
-            2 => HttpResponse::Ok().streaming(start.chain(stream::poll_fn(|_| panic!("broken")))),
-            3 => HttpResponse::Ok().body(SizedStream::new(8, start)),
-            number => HttpResponse::Ok().body(format!("attempt {number}")),
-        }
-    });
+    let layer = layer().on_abandoned(OnAbandoned::Rerun);
+    let server = guarded(&layer, async |attempt: Attempt| broken_body(attempt.number()));
     for _ in 1..=3 {
         let broken = server.pay().await;
         assert!(broken.values("content-length").is_empty() && !broken.body.ends_with("0\r\n\r\n"), "{broken:?}");
@@ -203,14 +216,11 @@ async fn a_stream_that_ends_before_its_content_length_looks_broken_and_is_not_st
             response.insert_header(("content-encoding", "gzip")).insert_header(("vary", "accept-encoding"));
             if is_sized { response.streaming(ten_bytes()) } else { response.body(BodyStream::new(ten_bytes())) }
         });
-        for _ in 0..2 {
-            let broken = server.pay().await;
-            let lacks_bytes = broken.values("content-length") == ["40"];
-            let lacks_last_chunk =
-                broken.values("transfer-encoding") == ["chunked"] && !broken.body.ends_with("0\r\n\r\n");
-            assert!(broken.status == 0 || lacks_bytes || lacks_last_chunk, "{broken:?}");
-            assert_eq!(broken.replayed(), None);
-        }
+        let broken = server.pay().await;
+        let lacks_bytes = broken.values("content-length") == ["40"];
+        let lacks_last_chunk = broken.values("transfer-encoding") == ["chunked"] && !broken.body.ends_with("0\r\n\r\n");
+        assert!(broken.status == 0 || lacks_bytes || lacks_last_chunk, "{broken:?}");
+        server.pay().await.assert_blocked();
     }
 }
 

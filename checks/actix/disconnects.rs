@@ -62,13 +62,23 @@ async fn a_shutdown_waits_for_runs_without_a_client_and_starts_no_others() {
     assert_eq!(next.post("/", "idempotency-key: late\r\n", "x").await.body, "1");
 }
 
-#[actix_web::test]
-async fn after_a_forced_stop_the_next_run_sees_that_it_is_attempt_2() {
-    let layer = layer().lease(Duration::from_secs(2)).wait(PATIENCE);
+/// Stops a server by force during a run, and returns what the retry gets from the next server.
+async fn retry_after_forced_stop(layer: IdempotencyLayer<MemoryStore>) -> Response {
+    let layer = layer.lease(Duration::from_secs(2)).wait(PATIENCE);
     let server = guarded(&layer, gated);
     let _client = server.begin("/", KEY, "").await;
     server.gate.reached().await;
     server.handle.stop(false).await;
-    let next = guarded(&layer, async |attempt: Attempt| attempt.number().to_string());
-    assert_eq!(next.pay().await.body, "2");
+    guarded(&layer, async |attempt: Attempt| attempt.number().to_string()).pay().await
+}
+
+#[actix_web::test]
+async fn after_a_forced_stop_the_retry_is_blocked() {
+    let retry = retry_after_forced_stop(layer()).await;
+    assert!(retry.status == 409 && retry.body.contains("outcome-unknown"), "{retry:?}");
+}
+
+#[actix_web::test]
+async fn after_a_forced_stop_a_rerun_sees_that_it_is_attempt_2() {
+    assert_eq!(retry_after_forced_stop(layer().on_abandoned(OnAbandoned::Rerun)).await.body, "2");
 }

@@ -1,43 +1,47 @@
-//! The lease and the wait of `docs/actix.md`, under a database failover and a crash, and the end of a lease after one.
+//! The layer of `docs/actix.md` under a database failover and a crash, and the end of a lease after an outage.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use actix_web::{App, HttpMessage, error::ErrorBadGateway, test, web, web::ReqData};
 use tower_idempotency::{
-    Attempt, IdempotencyLayer, MemoryStore, RunToEndLayer,
+    Attempt, IdempotencyLayer, MemoryStore, OnAbandoned, RunToEndLayer,
     testing::{Fault, Faulty, Operation},
 };
 
 use crate::{
     support::{ANNA, KEY, PATIENCE, eventually, guarded, recommended},
-    two_instances::{Work, printed, survives_failover_and_crash},
+    two_instances::{Link, Work, replays_after_any_failover, survives_failover_and_crash},
 };
+
+/// Starts an instance with the options of the page, and returns a function that sends it the request.
+async fn start(layer: IdempotencyLayer<Link>, work: Work) -> impl AsyncFn() -> u16 {
+    let layer = layer.recommended().actix_scope_from(|user: ReqData<u64>| *user);
+    let add = web::post().to(move || {
+        let work = work.clone();
+        async move {
+            work.run().await;
+            "added"
+        }
+    });
+    let app = test::init_service(App::new().route("/", add).wrap(layer).wrap(RunToEndLayer)).await;
+    async move || {
+        let request = test::TestRequest::post().insert_header(("idempotency-key", "k")).to_request();
+        request.extensions_mut().insert(7_u64);
+        test::call_service(&app, request).await.status().as_u16()
+    }
+}
 
 #[actix_web::test]
 async fn the_server_of_the_actix_page_survives_a_failover() {
     tokio::time::pause();
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/actix.md")).unwrap();
-    let start = async |link, work: Work| {
-        let layer = IdempotencyLayer::new(link)
-            .recommended()
-            .lease(printed(&page, "lease"))
-            .wait(printed(&page, "wait"))
-            .actix_scope_from(|user: ReqData<u64>| *user);
-        let add = web::post().to(move || {
-            let work = work.clone();
-            async move {
-                work.run().await;
-                "added"
-            }
-        });
-        let app = test::init_service(App::new().route("/", add).wrap(layer).wrap(RunToEndLayer)).await;
-        async move || {
-            let request = test::TestRequest::post().insert_header(("idempotency-key", "k")).to_request();
-            request.extensions_mut().insert(7_u64);
-            test::call_service(&app, request).await.status().as_u16()
-        }
-    };
-    let retries = survives_failover_and_crash(start).await;
+    replays_after_any_failover(async |link, work| start(IdempotencyLayer::new(link), work).await).await;
+}
+
+#[actix_web::test]
+async fn with_reruns_that_server_survives_a_failover_and_a_crash() {
+    tokio::time::pause();
+    let rerunning = |link| IdempotencyLayer::new(link).on_abandoned(OnAbandoned::Rerun);
+    let retries = survives_failover_and_crash(async |link, work| start(rerunning(link), work).await).await;
     assert!(retries.rejections.iter().all(|status| *status == 409), "{retries:?}");
     assert!(retries.slowest < Duration::from_secs(30), "{retries:?}");
 }

@@ -149,20 +149,32 @@ async fn plain_charge(attempt: Attempt, gate: Data<Gate>) -> String {
 
 #[actix_web::test]
 async fn a_timeout_of_inner_middleware_is_stored_if_the_handler_may_have_charged_without_a_step() {
-    let server = impatient(&recommended(MemoryStore::new()), too_slow, plain_charge);
-    let (first, retry) = (order(&server, "anna.1", "").await, order(&server, "anna.1", "").await);
-    assert_eq!((first.status, &*first.body, first.replayed()), (408, "too slow", None));
-    assert_eq!((retry.status, retry.replayed()), (408, Some("too slow")));
+    for layer in [layer(), recommended(MemoryStore::new())] {
+        let server = impatient(&layer, too_slow, plain_charge);
+        let (first, retry) = (order(&server, "anna.1", "").await, order(&server, "anna.1", "").await);
+        assert_eq!((first.status, &*first.body, first.replayed()), (408, "too slow", None));
+        assert_eq!((retry.status, retry.replayed()), (408, Some("too slow")));
+    }
+}
+
+fn unavailable() -> Error {
+    actix_web::error::ErrorServiceUnavailable("too slow")
 }
 
 #[actix_web::test]
-async fn an_err_with_503_or_without_the_recommended_set_up_interrupts_the_run() {
-    let unavailable = || actix_web::error::ErrorServiceUnavailable("too slow");
-    for (layer, timeout) in [(recommended(MemoryStore::new()), unavailable as fn() -> _), (layer(), too_slow)] {
-        let server = impatient(&layer, timeout, plain_charge);
+async fn an_err_of_inner_middleware_with_503_blocks_the_retry() {
+    for layer in [layer(), recommended(MemoryStore::new())] {
+        let server = impatient(&layer, unavailable, plain_charge);
         assert_eq!(order(&server, "anna.1", "").await.body, "too slow");
-        assert_eq!(order(&server, "anna.1", "").await.body, "attempt 2");
+        order(&server, "anna.1", "").await.assert_blocked();
     }
+}
+
+#[actix_web::test]
+async fn with_reruns_the_retry_of_an_err_with_503_is_attempt_2() {
+    let server = impatient(&layer().on_abandoned(OnAbandoned::Rerun), unavailable, plain_charge);
+    assert_eq!(order(&server, "anna.1", "").await.body, "too slow");
+    assert_eq!(order(&server, "anna.1", "").await.body, "attempt 2");
 }
 
 #[actix_web::test]
@@ -213,7 +225,7 @@ async fn an_error_rolls_the_transaction_back_even_as_a_redirect_and_the_retry_co
 async fn an_expired_response_leaves_the_database_also_after_the_worker_of_the_purge_has_ended() {
     let (folder, pool, store) = database("purge").await;
     let short = IdempotencyLayer::new(store.clone()).store_timeout(PATIENCE).retention(Duration::from_secs(1));
-    let short = guarded(&short, async || "expires");
+    let short = guarded(&short.without_purge(), async || "expires");
     // Outside of a runtime, so only a worker can start the purge.
     let layer = std::thread::scope(|threads| threads.spawn(|| recommended(store.clone())).join().unwrap());
     let id = RecordId::new(Scope::new(""), IdempotencyKey::new("k").unwrap());

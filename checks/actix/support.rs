@@ -28,7 +28,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tower_idempotency::SqliteStore;
-pub use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Store};
+pub use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, OnAbandoned, Store};
 
 pub const PATIENCE: Duration = Duration::from_secs(60);
 pub const KEY: &str = "idempotency-key: k\r\n";
@@ -238,6 +238,13 @@ impl Response {
     /// Returns the body, if this is a replay.
     pub fn replayed(&self) -> Option<&str> {
         (self.values("idempotent-replayed") == ["true"]).then_some(&self.body)
+    }
+
+    /// Asserts that this is `outcome-unknown`, and that it does not ask for a retry.
+    #[track_caller]
+    pub fn assert_blocked(&self) {
+        assert!(self.status == 409 && self.body.contains("outcome-unknown"), "{self:?}");
+        assert!(self.values("retry-after").is_empty(), "{self:?}");
     }
 }
 
