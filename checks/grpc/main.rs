@@ -1,6 +1,7 @@
 //! The recipes and the advice of docs/grpc.md, each under the failure that it is meant for.
 
 mod connect;
+mod defaults;
 mod interceptor;
 mod once;
 mod payments;
