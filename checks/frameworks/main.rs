@@ -211,12 +211,12 @@ async fn a_client_that_leaves_poem_or_a_guarded_goal_of_salvo_changes_nothing() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_leaves_a_hoop_of_salvo_interrupts_the_run_and_the_next_attempt_is_told() {
+async fn a_client_that_leaves_a_hoop_of_salvo_interrupts_the_run_and_blocks_the_retry() {
     let charges = Charges::held();
     let server = salvo_hoop(&charges).await;
     assert_eq!(rest(go_away(server, &charges).await).await, "", "salvo has let go of the request");
     charges.gate.add_permits(1);
-    assert_answer(&retry(server, "k").await, 201, false, "charge 2, attempt 2");
+    assert_answer(&retry(server, "k").await, 409, false, ":outcome-unknown");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,7 +18,7 @@ use tower_http::map_request_body::MapRequestBodyLayer;
 use tower_idempotency::{Body, IdempotencyLayer, Store};
 
 /// Guards the handlers behind a hoop. salvo drops them when their client disconnects,
-/// so the retry then runs as attempt 2.
+/// so the retry of a plain request then gets 409 `outcome-unknown`.
 pub fn hoop<S: Store>(layer: &IdempotencyLayer<S>) -> impl Handler {
     let to_salvo = |body: Body<ReqBody>| ReqBody::Boxed {
         inner: Box::pin(body.map_err(Into::into)),
