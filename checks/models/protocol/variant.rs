@@ -9,6 +9,9 @@ use crate::{
 };
 
 /// What a run that was cut short is followed by.
+///
+/// The default of a plain layer is `Refuse` until the record has a step, and `Rerun` from then on. The model has neither
+/// that switch, nor a step's intent, nor the mark with which a run asks for a rerun. The simulation covers those.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Policy {
     Rerun,
