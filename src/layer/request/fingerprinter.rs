@@ -37,8 +37,9 @@ type Custom = dyn Fn(&Parts, &Bytes) -> Fingerprint + Send + Sync;
 ///   `jwt`, `key`, `password`, `principal`, `secret`, `session`, `tenant`, `token` or `user`, such as `Authorization`
 ///   and `X-Api-Key`.
 /// * The tenant, unless the layer has a scope. That is the domain in `X-Forwarded-Host`, `Forwarded` or `Host`, and
-///   each header whose name has the word `company`, `customer`, `merchant`, `org`, `organisation`, `organization`,
-///   `project`, `shop`, `team` or `workspace`. A port, an IP address and a name without a dot do not count.
+///   each header whose name has the word `business`, `company`, `customer`, `merchant`, `org`, `organisation`,
+///   `organization`, `project`, `shop`, `site`, `store`, `team` or `workspace`, as `X-Org-Id` and `X-OrgId` do. A port,
+///   an IP address and a name without a dot do not count.
 ///
 /// Because the credentials are included, a second caller who sends the same request with the same key is rejected as a
 /// mismatch, and never gets the first caller's response. The drawback is that a retry is also rejected if a cookie, a

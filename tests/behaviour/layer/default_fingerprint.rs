@@ -41,17 +41,24 @@ async fn reordered_json_is_a_retry_unless_bytes_are_compared() {
 #[tokio::test]
 async fn without_a_scope_another_domain_or_tenant_gets_no_replay() {
     let (a, b) = ("a.shop.example", "b.shop.example");
-    let pairs: [(Lines<'_>, Lines<'_>, bool); 10] = [
+    let pairs: [(Lines<'_>, Lines<'_>, bool); 17] = [
         (&[("host", a)], &[("host", b)], false),
         (&[("x-forwarded-host", a)], &[("x-forwarded-host", b)], false),
         (&[("forwarded", "host=a.shop.example")], &[("forwarded", "host=b.shop.example")], false),
         (&[("x-org-id", "1")], &[("x-org-id", "2")], false),
+        (&[("x-scope-orgid", "1")], &[("x-scope-orgid", "2")], false),
+        (&[("x-merchantid", "1")], &[("x-merchantid", "2")], false),
+        (&[("x-store-id", "1")], &[("x-store-id", "2")], false),
+        (&[("x-site-id", "1")], &[("x-site-id", "2")], false),
+        (&[("host", a), ("x-forwarded-host", "")], &[("host", b), ("x-forwarded-host", "")], false),
+        (&[("host", a), ("forwarded", "host=10.0.0.1")], &[("host", b), ("forwarded", "host=10.0.0.1")], false),
         // A record of an older release covers no tenant either, but this one is marked as new.
         (&[], &[("host", a), ("x-customer-id", "1")], false),
         (&[("host", a)], &[("host", "A.shop.example:443")], true),
         (&[("host", "10.0.0.1:80")], &[("host", "10.0.0.2:80")], true),
         (&[("host", "shop-1")], &[("host", "shop-2")], true),
         (&[("host", a), ("x-forwarded-host", a)], &[("host", b), ("x-forwarded-host", a)], true),
+        (&[("sec-fetch-site", "none")], &[("sec-fetch-site", "same-origin")], true),
         (&[("x-forge-trace", "1")], &[("x-forge-trace", "2")], true),
     ];
     for (first, second, expected) in pairs {

@@ -34,6 +34,8 @@ impl<'a> Credentials<'a> {
         for (name, value) in &head.headers {
             match name.as_str() {
                 "content-type" | "content-length" | "accept" | "accept-encoding" | "user-agent" => {}
+                // It names no site, and changes if the user reloads a page.
+                "sec-fetch-site" => {}
                 "x-forwarded-host" => _ = hosts.forwarded_host.get_or_insert(value),
                 "forwarded" => _ = hosts.forwarded.get_or_insert(value),
                 "host" => _ = hosts.own.get_or_insert(value),
@@ -81,18 +83,24 @@ impl<'a> Credentials<'a> {
 }
 
 impl<'a> Hosts<'a> {
-    /// Returns the domain that the client called, without its port. An address or a name without a dot does not count,
-    /// because a load balancer may put each instance's own there.
+    /// Returns the domain that the client called.
     fn domain(self, head: &'a Parts) -> Option<&'a str> {
         let text = |value: Option<&'a HeaderValue>| value?.to_str().ok();
-        let host = text(self.forwarded_host).or_else(|| host_in(text(self.forwarded)?));
-        let host = host.or_else(|| sent_uri(head).host()).or_else(|| text(self.own))?;
-        // Each further proxy appends to `X-Forwarded-Host`.
-        let end = host.bytes().position(|byte| matches!(byte, b',' | b':')).unwrap_or(host.len());
-        let name = host[..end].trim_ascii().trim_end_matches('.');
-        let dot = name.bytes().rposition(|byte| byte == b'.')?;
-        name.as_bytes()[dot + 1].is_ascii_alphabetic().then_some(name)
+        (text(self.forwarded_host).and_then(domain_in))
+            .or_else(|| domain_in(host_in(text(self.forwarded)?)?))
+            .or_else(|| domain_in(sent_uri(head).host()?))
+            .or_else(|| domain_in(text(self.own)?))
     }
+}
+
+/// Returns a host without its port. An address or a name without a dot does not count, because a load balancer may put
+/// each instance's own there.
+fn domain_in(host: &str) -> Option<&str> {
+    // Each further proxy appends to `X-Forwarded-Host`.
+    let end = host.bytes().position(|byte| matches!(byte, b',' | b':')).unwrap_or(host.len());
+    let name = host[..end].trim_ascii().trim_end_matches('.');
+    let dot = name.bytes().rposition(|byte| byte == b'.')?;
+    name.as_bytes()[dot + 1].is_ascii_alphabetic().then_some(name)
 }
 
 /// Returns the host in the first element of a `Forwarded` header (RFC 7239).
@@ -101,11 +109,12 @@ fn host_in(forwarded: &str) -> Option<&str> {
     pairs.find(|(name, _)| name.eq_ignore_ascii_case("host")).map(|(_, host)| host.trim_matches('"'))
 }
 
-/// Compares whole words, because these are parts of too many others.
+/// Compares whole words, because these are parts of too many others. A word may end in `id`, as in `X-Scope-OrgID`.
 fn names_tenant(name: &HeaderName) -> bool {
     name.as_str().as_bytes().split(|byte| matches!(byte, b'-' | b'_')).any(|word| {
-        matches!(word, b"company" | b"customer" | b"merchant" | b"org" | b"organisation" | b"organization")
-            || matches!(word, b"project" | b"shop" | b"team" | b"workspace")
+        let word = word.strip_suffix(b"id").unwrap_or(word);
+        matches!(word, b"business" | b"company" | b"customer" | b"merchant" | b"org" | b"organisation")
+            || matches!(word, b"organization" | b"project" | b"shop" | b"site" | b"store" | b"team" | b"workspace")
     })
 }
 
