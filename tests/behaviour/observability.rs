@@ -97,7 +97,7 @@ async fn the_first_mismatch_of_a_fingerprint_of_bytes_logs_the_usual_causes() {
             layer.layer(charge).oneshot(request.unwrap()).await.unwrap();
         }
         assert_eq!(
-            log.events("key_reused", &["WARN", "%20", "charset", "`Fingerprinter::bytes`"]).len(),
+            log.events("key_reused", &["WARN", "credentials", "serialization", "`Fingerprinter::bytes`"]).len(),
             warnings,
             "{}",
             log.text()

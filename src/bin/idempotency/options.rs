@@ -148,7 +148,8 @@ pub(crate) enum Command {
     Erase(Erasure),
     /// Remove a completed key, so that its next request RUNS AGAIN, as attempt 1 and with all its steps.
     ///
-    /// Steps send the same keys to gateways as before. The command fails if the key is in flight or abandoned.
+    /// Steps send the same keys to gateways as before, unless the layer's fingerprint or its encryption key has changed
+    /// since. The command fails if the key is in flight or abandoned.
     Forget(Id),
     /// Remove expired records. Redis does this by itself.
     Purge,

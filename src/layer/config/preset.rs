@@ -111,7 +111,8 @@ impl Preset {
                 sender: Some(Sender::AtLeastOnce),
                 require_key: true,
                 // Sections 6.2 to 6.5 of its RFC on checkouts: whatever the headers are, an equal body must get the
-                // first response and another body a permanent 422. Only a 5xx is exempt.
+                // first response and another body a permanent 422. Only a 5xx is exempt, and a 401
+                // says that the request was not accepted at all.
                 forbids_corrections: true,
                 protocol: Protocol {
                     scope_has_path: true,

@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// The default lease if a takeover repeats plain work. A live run keeps its key through a failover of two minutes.
+/// The default lease if a takeover repeats plain work. A live run keeps its key through a failover of half that time.
 pub(crate) const REPEATING_LEASE: Duration = Duration::from_secs(180);
 
 /// The default retention of a layer.
