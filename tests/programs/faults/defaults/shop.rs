@@ -38,10 +38,14 @@ async fn open() {
     match url.split_once(':').unwrap() {
         ("postgres", _) => {
             let store = PostgresStore::connect(url).await.unwrap();
-            store.migrate().await.unwrap();
+            store.migrate_receipts().await.unwrap();
             serve(store).await;
         }
-        ("sqlite", file) => serve(SqliteStore::open(file).await.unwrap()).await,
+        ("sqlite", file) => {
+            let store = SqliteStore::open(file).await.unwrap();
+            store.migrate_receipts().await.unwrap();
+            serve(store).await;
+        }
         _ => serve(RedisStore::connect(url).await.unwrap()).await,
     }
 }
