@@ -67,8 +67,8 @@ const CALLERS: &[(&str, &str, Headers)] = &[
 ];
 
 /// A header for each word that names a tenant, and two that only contain such a word.
-const TENANT_HEADERS: &str = "x-company x-customer x-merchant x-org x-organisation x-organization x-project x-shop \
-    x-team x-workspace x-steam x-shopping";
+const TENANT_HEADERS: &str = "x-business x-site x-store x-scope-orgid x-company x-customer x-merchant x-org \
+    x-organisation x-organization x-project x-shop x-team x-workspace x-steam x-shopping";
 
 #[tokio::test]
 async fn fingerprints_and_step_keys_of_requests_are_those_of_the_release() {

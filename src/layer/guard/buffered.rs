@@ -37,7 +37,7 @@ impl BufferedRequest {
             let recognized = fingerprinter.recognize(head, credentials.as_ref(), data, stored, own, as_stored);
             // Records of versions up to 0.1.16 lack the tenant, and the mark.
             let recognized = recognized.or_else(|| {
-                let credentials = credentials.filter(|_| !record.token.covers_tenant())?.without_tenant()?;
+                let credentials = credentials.filter(|_| !record.token.is_tenantless())?.without_tenant()?;
                 let own = fingerprinter.of(head, Some(&credentials), data);
                 let recognized = || fingerprinter.recognize(head, Some(&credentials), data, stored, own, as_stored);
                 (as_stored(own) == stored).then_some(stored).or_else(recognized)

@@ -49,10 +49,14 @@ impl<'a> Credentials<'a> {
         Self { names, domain: hosts.domain(head) }
     }
 
+    pub(crate) fn has_tenant(&self) -> bool {
+        self.domain.is_some() || !self.names.iter().all(|name| is_credential(name))
+    }
+
     /// Returns what the versions up to 0.1.16 compared, if that was less.
     pub(crate) fn without_tenant(&self) -> Option<Self> {
-        let names: Vec<_> = self.names.iter().copied().filter(|name| is_credential(name)).collect();
-        (self.domain.is_some() || names.len() < self.names.len()).then_some(Self { names, domain: None })
+        let names = self.names.iter().copied().filter(|name| is_credential(name));
+        self.has_tenant().then(|| Self { names: names.collect(), domain: None })
     }
 
     /// Returns whether no header identifies the caller. A domain says nothing, because nearly every request has one.
