@@ -22,7 +22,11 @@ pub(super) fn request(mut frames: Frames, head: &Parts, body: &[u8]) -> Frames {
     let media_type = MediaType::of(&head.headers);
     frames.field(head.method.as_str().as_bytes());
     frames.field(uri.path().as_bytes());
-    add_form(&mut frames, uri.query().unwrap_or_default().as_bytes());
+    match uri.query() {
+        Some(query) => add_form(&mut frames, query.as_bytes()),
+        // The number of fields, as for an empty query.
+        None => frames.number(0),
+    }
     let is_json = media_type.as_ref().is_some_and(MediaType::is_json_in_utf8);
     let tag = add_body(&mut frames, head, media_type.as_ref(), is_json, body);
     frames.flag(media_type.is_some());
