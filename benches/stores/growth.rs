@@ -64,14 +64,17 @@ async fn print_row(
     for column in 0..3 {
         let large = median(rounds.iter().map(|(_, large)| large[column]));
         let ratio = median(rounds.iter().map(|(usual, large)| large[column] / usual[column]));
-        print!(" {large:12.1} ({ratio:5.1})");
+        // The memory store is sent nothing.
+        if ratio.is_finite() {
+            print!(" {large:12.1} ({ratio:5.1})");
+        }
     }
     println!();
     Ok(())
 }
 
 async fn purge(shop: &Shop, records: usize, store: Kind) -> Outcome<Cost> {
-    const RETENTION: Duration = Duration::from_millis(1);
+    const RETENTION: Duration = Duration::from_secs(1);
     let once = Once::new(shop.store.clone()).retention(RETENTION).without_purge();
     front_ends::run_jobs(&once, shop, &Case::MANY_KEYS, records).await?;
     sleep(2 * RETENTION).await;
