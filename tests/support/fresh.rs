@@ -77,6 +77,18 @@ struct Shared {
     claimed: Mutex<HashSet<RecordId>>,
 }
 
+/// A layer's purge may be in the middle of a call, which MySQL awaits before it drops the database. That call needs
+/// the runtime of the test, so the test must not wait for the drop.
+#[cfg(feature = "mysql")]
+impl Drop for Shared {
+    fn drop(&mut self) {
+        if matches!(self.place, Place::MySql(_)) {
+            let place = mem::replace(&mut self.place, Place::Memory);
+            thread::spawn(move || drop(place));
+        }
+    }
+}
+
 impl Fresh {
     /// Returns an empty store of this kind.
     #[track_caller]
