@@ -9,6 +9,7 @@ use super::{
     handler::Failure,
     ledger::{Entries, Ledger},
     limits::Limit,
+    reruns::Reason,
     sale::{Booking, Charge, Order},
     setup::{Front, Setup},
 };
@@ -131,7 +132,10 @@ impl Ledger {
 
     pub(crate) fn let_time_pass(&self, time: Duration) {
         self.note(format!("{} hours pass", time.as_secs() / 3600));
-        self.lock().shop.now += time;
+        let mut entries = self.lock();
+        entries.shop.now += time;
+        // The recovery scan ends the retention of a crashed run's record after seven days.
+        entries.reruns.allow((time >= 7 * 24 * HOUR).then_some(Reason::Expiry));
     }
 
     /// With a `luck` of [`LOST`], the request does not arrive.

@@ -113,8 +113,7 @@ impl Outage {
         let mut episodes = 0..self.rng.u8(1..=3);
         while self.has_missed || episodes.next().is_some() {
             let time = self.episode();
-            // Without a scan, a record lasts only for the retention.
-            if !self.plan.scans() && self.start.elapsed() + time > 20 * HOUR {
+            if self.may_expire_in(time) {
                 break;
             }
             if self.rng.bool() {
@@ -155,6 +154,11 @@ impl Outage {
         let (has_missed, expiry) = (mem::take(&mut self.has_missed), self.gateway().next_expiry());
         let expiry = expiry.filter(|_| has_missed || self.rng.u8(..6) == 0);
         expiry.unwrap_or(self.rng.choice(EPISODES).unwrap() * Duration::from_secs(60))
+    }
+
+    /// Without a scan, a record lasts only for the retention, and a later request would be a new order.
+    fn may_expire_in(&self, time: Duration) -> bool {
+        !self.plan.scans() && self.start.elapsed() + time > 20 * HOUR
     }
 
     fn change_health(&mut self) {
@@ -332,6 +336,7 @@ impl Service for Outage {
     async fn wait(&mut self) {
         let is_short = self.is_over || self.missed.is_some();
         let time = if is_short || self.rng.bool() { 2 * HOUR } else { self.episode() };
+        let time = if self.may_expire_in(time) { time.min(2 * HOUR) } else { time };
         // The operator comes when the gateway seems to be back, but it is still overloaded.
         if !self.is_over {
             let health = self.rng.choice([Health::RateLimited, Health::Mute, Health::Flaky]).unwrap();

@@ -38,7 +38,9 @@ impl Plan {
         Self {
             failed_claims: pick(rng, &[500, 2000, 3000]),
             fault: pick(rng, &FAULTS),
-            ready_tasks: pick(rng, &[2, 10, 25]),
+            // Tokio fires timers only after 61 polls. With fewer tasks, each poll would be so long that a store call
+            // takes more than a tenth of the store timeout, which the promise rules out.
+            ready_tasks: pick(rng, &[4, 10, 25]),
             round: Duration::from_millis(pick(rng, &[10, 20])),
             blocks_retries: rng.bool(),
         }
