@@ -162,7 +162,7 @@ async fn thousands_of_open_requests_are_bounded_and_each_gets_a_response() {
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_requests_with_one_key_are_one_run() {
     alone();
-    let shop = Shop::open(MemoryStore::new(), |layer| layer.wait(PATIENCE)).await;
+    let shop = Shop::open(MemoryStore::new(), |layer| layer.wait(PATIENCE).max_waiters(2000)).await;
     let answers = shop.open_at_once(vec!["k".to_owned(); 2000], 1).await;
     assert!(answers.iter().all(|answer| (answer.status, answer.text()) == (StatusCode::CREATED, "2")));
     assert_eq!(answers.iter().filter(|answer| !answer.is_replay()).count(), 1);
