@@ -18,20 +18,29 @@ async fn an_upload_that_stalls_just_below_the_limit_holds_no_more_than_the_limit
     const SLACK: usize = 64 << 10;
     alone();
     for (limit, piece) in [(2 << 20, 15_000), (3_000_000, 1 << 14), (1_000_000, 300_000)] {
-        let handler = service_fn(async |_| Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new())));
-        let service = IdempotencyLayer::new(MemoryStore::new()).request_limit(limit).layer(handler);
-        let frame = move |_| Ok::<_, Infallible>(Frame::data(Bytes::from(vec![0; piece])));
-        let body = StreamBody::new(stream::iter(0..limit / piece).map(frame).chain(stream::pending()));
-        let request = Request::post("/").header("idempotency-key", "k").body(body).unwrap();
-
-        let before = held();
-        let upload = tokio::spawn(service.oneshot(request));
-        sleep(Duration::from_secs(1)).await;
-        let buffered = held() - before;
+        // The next test allocates its runtime before it waits for its turn, which can only raise a measurement.
+        let mut buffered = usize::MAX;
+        for _ in 0..10 {
+            buffered = buffered.min(held_by_stalled_upload(limit, piece).await);
+        }
         assert!((limit - piece..limit + SLACK).contains(&buffered), "{buffered} bytes under a limit of {limit}");
-        upload.abort();
-        assert!(upload.await.is_err());
     }
+}
+
+async fn held_by_stalled_upload(limit: usize, piece: usize) -> usize {
+    let handler = service_fn(async |_| Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new())));
+    let service = IdempotencyLayer::new(MemoryStore::new()).request_limit(limit).layer(handler);
+    let frame = move |_| Ok::<_, Infallible>(Frame::data(Bytes::from(vec![0; piece])));
+    let body = StreamBody::new(stream::iter(0..limit / piece).map(frame).chain(stream::pending()));
+    let request = Request::post("/").header("idempotency-key", "k").body(body).unwrap();
+
+    let before = held();
+    let upload = tokio::spawn(service.oneshot(request));
+    sleep(Duration::from_secs(1)).await;
+    let buffered = held() - before;
+    upload.abort();
+    assert!(upload.await.is_err());
+    buffered
 }
 
 #[cfg(target_os = "linux")]
