@@ -6,7 +6,7 @@ use tower_idempotency::{ManagedRedis, RedisStore};
 
 async fn open_store() -> anyhow::Result<RedisStore<ManagedRedis>> {
     let url = variable("IDEMPOTENCY_REDIS_URL")?;
-    let store = RedisStore::connect(url).await.context("cannot connect to Redis")?;
+    let store = RedisStore::connect(url).await.context("cannot use Redis")?;
     for warning in store.check().await? {
         tracing::warn!("{warning}");
     }
