@@ -27,5 +27,6 @@ fn defines(file: &str, item: &str) -> bool {
     let name = item.rsplit("::").next().unwrap();
     let declarations = ["pub struct ", "pub enum ", "pub trait ", "pub fn ", "pub async fn "];
     let mut declared = declarations.iter().flat_map(|start| source.split(start).skip(1));
-    file == format!("src/{item}.rs") || declared.any(|rest| rest.split(['<', '(', ' ', ';', ':']).next() == Some(name))
+    let is_module = file == format!("src/{}.rs", item.replace("::", "/"));
+    is_module || declared.any(|rest| rest.split(['<', '(', ' ', ';', ':']).next() == Some(name))
 }
