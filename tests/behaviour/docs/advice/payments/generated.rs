@@ -38,7 +38,7 @@ async fn the_printed_form_keeps_every_invariant() {
 
 #[tokio::test]
 async fn the_printed_api_handler_keeps_every_invariant() {
-    check(Handler::Buy, &[Finding::Paid, Finding::Crashed]).await;
+    check(Handler::Buy, &[Finding::Paid, Finding::Crashed, Finding::Recovered]).await;
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use super::{
         payments::fake::{FakeGateway, Fault},
         quotas::{Quota, check_quota},
     },
-    buy::buy,
+    buy::{self, buy},
     layer, send,
 };
 
@@ -43,7 +43,19 @@ impl Shop {
     }
 
     fn routes(&self) -> Router {
-        Router::new().route("/", post(buy)).layer(Extension(self.gateway.client())).with_state(self.pool.clone())
+        Router::new().route("/v1/purchases", post(buy)).with_state(self.state())
+    }
+
+    fn state(&self) -> buy::Shop {
+        buy::Shop { pool: self.pool.clone(), gateway: self.gateway.client() }
+    }
+
+    /// Returns the page's own router, beside a plain route as in the page's `app`.
+    fn printed(&self, recover_after: Duration) -> Router {
+        let users = layer(self.store.clone()).scope(|_| Some("user/7".into()));
+        let users = users.store_timeout(PATIENCE).recover_after(recover_after);
+        let notes = Router::new().route("/v1/notes", post(async || ())).route_layer(users.clone());
+        notes.merge(buy::routes(users, self.state()))
     }
 
     fn guard(&self, routes: Router) -> Router {
@@ -65,14 +77,14 @@ fn interrupted(routes: Router) -> Router {
 }
 
 async fn purchase(app: &Router, key: &str, card: &str) -> Answer {
-    send(app, "POST /", "", key, &format!(r#"{{"item": 1, "card": "{card}"}}"#)).await
+    send(app, "POST /v1/purchases", "", key, &format!(r#"{{"item": 1, "card": "{card}"}}"#)).await
 }
 
 #[tokio::test]
 async fn after_a_lost_reply_a_retry_books_one_charge_at_the_first_price() {
     for change in ["update items set cents = 1", "delete from items"] {
         let shop = Shop::open().await;
-        let app = shop.guard(shop.routes());
+        let app = shop.printed(PATIENCE);
         shop.gateway.fail_next(Fault::LoseReply);
         assert_eq!(purchase(&app, "k", "visa").await.status, 503);
         shop.pool.run(change).await;
@@ -171,7 +183,21 @@ async fn reruns_do_not_exceed_a_quota_in_a_commit() {
 }
 
 #[tokio::test]
-async fn a_charge_that_nobody_retries_is_reported_as_stuck() {
+async fn the_recovery_books_a_charge_that_nobody_retries_and_a_late_retry_gets_its_response() {
+    let shop = Shop::open().await;
+    let app = shop.printed(Duration::from_millis(100));
+    shop.gateway.fail_next(Fault::LoseReply);
+    assert_eq!(purchase(&app, "k", "visa").await.status, 503);
+    eventually_asked(async || !shop.sales().await.is_empty()).await;
+
+    let late = purchase(&app, "k", "visa").await;
+    assert_eq!((late.status.as_u16(), late.text(), late.is_replay()), (201, SALE, true));
+    assert_eq!(shop.gateway.charged(), [format!("visa {PRICE}")]);
+    assert_eq!(shop.sales().await, [PRICE]);
+}
+
+#[tokio::test]
+async fn without_the_recovery_a_charge_that_nobody_retries_is_reported_as_stuck() {
     let shop = Shop::open().await;
     let (log, _guard) = Log::start();
     let app = guard_with(layer(shop.store.clone()).recover_after(Duration::from_millis(100)), shop.routes());

@@ -15,7 +15,7 @@ use super::{
     super::{
         super::{
             forms::{forms::Account, payment},
-            production::buy::buy,
+            production::buy,
             queues::{consumer::finish, orders},
         },
         gateway::Gateway,
@@ -157,9 +157,14 @@ impl App {
                 Self::Http(serve(routes).await, layer)
             }
             Handler::Buy => {
-                let layer = configure(IdempotencyLayer::new(store).resumable().scope(|_| Some("user/1".into())));
-                let routes = Router::new().route("/buy", post(buy)).route_layer(layer.clone());
-                Self::Http(serve(routes.layer(Extension(gateway)).with_state(pool)).await, layer)
+                // The page's own layer needs an encrypted store, whose records the oracle could not read.
+                let shop = buy::Shop { pool, gateway };
+                let own = shop.clone();
+                let layer = IdempotencyLayer::new(store).resumable().scope(|_| Some("user/1".into()));
+                let layer =
+                    configure(layer.recover_from("purchase", |attempt, order| buy::fulfil(attempt, own, order)));
+                let routes = Router::new().route("/buy", post(buy::buy)).route_layer(layer.clone());
+                Self::Http(serve(routes.with_state(shop)).await, layer)
             }
             Handler::Consumer => {
                 let shop = orders::Shop { pool, gateway };
