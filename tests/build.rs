@@ -1,4 +1,4 @@
-//! Applies a user's next edit to parts of the examples, so that `docs::advice::edits` can run the result.
+//! Cuts parts out of the examples for the tests. Most get a user's next edit, which `docs::advice::edits` runs.
 
 use std::{env, error::Error, fs, path::Path};
 
@@ -6,15 +6,16 @@ use std::{env, error::Error, fs, path::Path};
 type Edit = fn(&str) -> Option<String>;
 
 /// Other tests check that the pages print the same code as these files.
-const EDITS: [(&str, &str, Edit); 8] = [
+const EDITS: [(&str, &str, Edit); 9] = [
     ("../examples/actix.rs", "actix_extractor.rs", add_permission_check),
     ("../examples/axum.rs", "axum_extractor.rs", add_permission_check),
     ("../examples/postgres/main.rs", "postgres_extractor.rs", add_permission_check),
     ("../examples/production.rs", "production_extractor.rs", add_permission_check),
     ("../examples/tickets/main.rs", "tickets_extractor.rs", add_permission_check),
-    ("../checks/drivers/existing/guide.rs", "existing_router.rs", add_authentication),
+    ("../examples/recipes/wallet.rs", "existing_router.rs", add_authentication),
     ("../examples/postgres/main.rs", "postgres_router.rs", add_authentication),
     ("../examples/production.rs", "production_router.rs", add_authentication),
+    ("../examples/recipes/lambda.rs", "lambda_layer.rs", keep_lambda_layer),
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -45,4 +46,10 @@ fn add_authentication(code: &str) -> Option<String> {
     let is_in_chain = after.trim_start().starts_with('.');
     let edit = if is_in_chain { ".layer(authentication)" } else { "let app = app.layer(authentication);" };
     Some(format!("{{{before}{edit}{after}\n}}"))
+}
+
+/// Returns the function `lambda_layer`, without the code that needs `lambda_http`.
+fn keep_lambda_layer(code: &str) -> Option<String> {
+    let (function, _) = code[code.find("pub fn lambda_layer")?..].split_once("\n}\n")?;
+    Some(format!("{function}\n}}"))
 }

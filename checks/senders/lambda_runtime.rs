@@ -30,10 +30,7 @@ use tokio::{
 use tower::{ServiceExt, util::MapFutureLayer};
 use tower_idempotency::{IdempotencyLayer, SqliteStore};
 
-use crate::recipes::{
-    lambda::{finish, lambda_layer},
-    lambda_main::serve,
-};
+use crate::recipes::lambda::{finish, lambda_layer, serve};
 
 /// The function's timeout. A recipe that waits for a run in vain exceeds `PATIENCE`.
 const TIMEOUT: Duration = Duration::from_secs(900);

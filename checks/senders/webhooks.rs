@@ -18,7 +18,7 @@ use tower_idempotency::{Attempt, IdempotencyLayer, KeySource, MemoryStore};
 
 use self::stripe_recipe::stripe;
 use crate::{
-    recipes::webhooks::standard,
+    recipes::standard_webhooks::standard,
     two_instances::{Link, Work, survives_failover_and_crash},
 };
 

@@ -10,7 +10,10 @@ use tower_idempotency::Once;
 use super::book;
 
 #[derive(Deserialize)]
-struct Order { key: String, item: String }
+struct Order {
+    key: String,
+    item: String,
+}
 
 /// Your authentication adds this to the request.
 #[derive(Clone)]

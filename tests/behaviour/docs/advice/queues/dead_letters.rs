@@ -97,7 +97,7 @@ mod quoting {
 
     #[expect(dead_code, reason = "the test calls only `finish`")]
     pub(super) mod consumer {
-        include!("consumer.rs");
+        include!("../../../../../examples/recipes/consumer.rs");
     }
 
     mod orders {
