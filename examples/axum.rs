@@ -1,4 +1,5 @@
-//! An axum handler behind the layer, with authentication and a graceful shutdown. It needs no database.
+//! A resumable axum handler, with authentication and a graceful shutdown. It needs no database. For an ordinary
+//! handler, copy `plain.rs` instead.
 //!
 //! ```sh
 //! cargo run --example axum
@@ -25,10 +26,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init(); // In a filter, keep `tower_idempotency=warn`.
     // This store loses its keys at a restart. See `examples/postgres` for a durable store.
     let idempotency = IdempotencyLayer::new(MemoryStore::new()).resumable().scope_from((), |user: User| user.name);
-    let app = Router::new()
-        .route("/v1/charges", post(create_charge))
-        // Call this after adding the routes, because it guards only existing routes.
-        .route_layer(idempotency.clone());
+    // Only for handlers whose every side effect is in a `step` or a `commit`. A retry would repeat any other write.
+    let app = Router::new().route("/v1/charges", post(create_charge).route_layer(idempotency.clone()));
 
     let stop = stop_signal()?;
     let listener = TcpListener::bind(env::args().nth(1).as_deref().unwrap_or("127.0.0.1:3000")).await?;

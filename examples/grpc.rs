@@ -11,12 +11,17 @@
 //! cargo run
 //! ```
 //!
-//! The server and a client run in one process. The client sends a charge, its retry, four invalid calls and a read, and
-//! then the example ends. The key is sent in the metadata entry `idempotency-key`. The messages and methods are
-//! handwritten, so the example needs no code generation. With generated code, [`routes`] is
+//! The server and a client run in one process. The client sends a charge, its retry, four invalid calls, a call that
+//! fails and a read, and then the example ends. The key is sent in the metadata entry `idempotency-key`. The messages
+//! and methods are handwritten, so the example needs no code generation. With generated code, [`routes`] is
 //! `Routes::new(PaymentsServer::new(..))`.
 
-use std::{error::Error, net::SocketAddr, time::Duration};
+use std::{
+    error::Error,
+    net::SocketAddr,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 use axum::{
     Router, extract,
@@ -31,12 +36,14 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 use tower::service_fn;
-use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Scope, StepError};
+use tower_idempotency::{IdempotencyLayer, MemoryStore, Scope};
 
 /// The method `rpc Charge(ChargeRequest) returns (ChargeReply)` of the service `payments.v1.Payments`.
 const CHARGE: &str = "/payments.v1.Payments/Charge";
 /// The method `rpc Quote(ChargeRequest) returns (ChargeReply)`, which only reads.
 const QUOTE: &str = "/payments.v1.Payments/Quote";
+/// The amount whose write fails.
+const UNLUCKY: u64 = 13;
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct ChargeRequest {
@@ -60,7 +67,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init(); // In a filter, keep `tower_idempotency=warn`.
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
-    let layer = IdempotencyLayer::new(MemoryStore::new()).grpc().resumable().require_key().scope_async(authenticate);
+    let layer = IdempotencyLayer::new(MemoryStore::new()).grpc().recommended().require_key().scope_async(authenticate);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = Server::builder().add_routes(guard(routes(), &[CHARGE], &layer)).serve_with_incoming_shutdown(
         TcpIncoming::from(listener),
@@ -109,37 +116,26 @@ async fn quote(request: Request<ChargeRequest>) -> Result<tonic::Response<Charge
     Ok(tonic::Response::new(ChargeReply { id: String::new(), amount: request.get_ref().amount }))
 }
 
-/// Runs once for each key. If a run is interrupted, the retry resumes it.
+/// An ordinary handler. A retry gets its reply or its `Internal` error, and does not run it again.
 async fn charge(request: Request<ChargeRequest>) -> Result<tonic::Response<ChargeReply>, Status> {
-    let attempt = request.extensions().get::<Attempt>().cloned();
-    let attempt = attempt.ok_or_else(|| Status::internal("the layer does not guard this method"))?;
     let ChargeRequest { amount, currency } = request.into_inner();
-    let amount = attempt.decide("amount", || check(amount)).await.map_err(status)?;
-    let id = attempt.step("charge", |key| charge_card(key, amount, &currency)).await.map_err(status)?;
+    // This code releases the key, so that the client can correct its request. Return it only before the first write.
+    if amount == 0 {
+        return Err(Status::invalid_argument("the amount must be above 0"));
+    }
+    let id = insert_charge(amount, &currency).await?;
     Ok(tonic::Response::new(ChargeReply { id, amount }))
 }
 
-/// Stands for your validation and pricing. An error here releases the key, so the client can correct its request.
-async fn check(amount: u64) -> Result<u64, Status> {
-    if amount > 0 { Ok(amount) } else { Err(Status::invalid_argument("the amount must be above 0")) }
+/// Stands for a write to your database, which can take effect although it fails.
+async fn insert_charge(amount: u64, currency: &str) -> Result<String, Status> {
+    static ROWS: AtomicU64 = AtomicU64::new(1);
+    println!("  database: inserting {amount} {currency}");
+    let row = ROWS.fetch_add(1, Ordering::Relaxed);
+    if amount == UNLUCKY { Err(Status::internal("the connection broke")) } else { Ok(format!("ch_{row}")) }
 }
 
-/// Stands for your payment gateway. Send `key` as its idempotency key, and return `Unavailable` if it fails.
-async fn charge_card(key: String, amount: u64, currency: &str) -> Result<String, Status> {
-    println!("  gateway: charging {amount} {currency}");
-    Ok(format!("ch_{key}"))
-}
-
-/// Passes on your own error, and maps retryable errors to `Unavailable`.
-fn status(error: StepError<Status>) -> Status {
-    match error {
-        StepError::Failed(own) => own,
-        StepError::Lost | StepError::Store(_) => Status::unavailable("retry with the same key"),
-        _ => Status::internal("the charge cannot continue"),
-    }
-}
-
-/// The client's side: a charge, its retry, four invalid calls and a read.
+/// The client's side: a charge, its retry, four invalid calls, a call that fails and a read.
 async fn call(address: SocketAddr) -> Result<(), Box<dyn Error>> {
     let channel = Endpoint::from_shared(format!("http://{address}"))?.connect().await?;
     let mut payments = client::Grpc::new(channel);
@@ -176,6 +172,13 @@ async fn call(address: SocketAddr) -> Result<(), Box<dyn Error>> {
     let stranger = send(&mut payments, "expired", Some("invoice-17"), 1999).await.unwrap_err();
     println!("stranger: {:?}, {}", stranger.code(), stranger.message());
     assert_eq!(stranger.code(), Code::Unauthenticated);
+
+    for is_retry in [false, true] {
+        let failed = send(&mut payments, "anna", Some("invoice-19"), UNLUCKY).await.unwrap_err();
+        println!("failed:   {:?}, {}", failed.code(), failed.message());
+        // The row may exist, so the retry gets the stored error instead of inserting another.
+        assert_eq!((failed.code(), failed.metadata().contains_key("idempotent-replayed")), (Code::Internal, is_retry));
+    }
 
     payments.ready().await?;
     let request = Request::new(ChargeRequest { amount: 500, currency: "eur".to_owned() });
