@@ -2,6 +2,9 @@
 //!
 //! Leave the MCP route outside the idempotency layer. The layer would replay an error that has the status 200, and
 //! reject a retry, which has a new JSON-RPC `id`.
+//!
+//! After an error or a crash, a `Once` runs `book` again. If that would do harm, make the `Once` resumable, and call
+//! `book` in a step or a commit.
 
 use rmcp::{ErrorData, handler::server::wrapper::Parameters, tool, tool_router};
 use schemars::JsonSchema;

@@ -2,6 +2,9 @@
 //!
 //! Leave the route outside the idempotency layer, which would replay the errors, because they have the status 200.
 //! If an item cannot be parsed, the whole batch gets 422 and nothing runs, so the client can correct it.
+//!
+//! After an error or a crash, a `Once` runs `book` again. If that would do harm, make the `Once` resumable, and call
+//! `book` in a step or a commit.
 
 use axum::{Extension, Json, Router, extract::State, routing::post};
 use serde::Deserialize;

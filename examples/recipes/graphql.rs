@@ -2,6 +2,9 @@
 //!
 //! Leave the GraphQL route outside the idempotency layer. The layer would replay an error that has the status 200, and
 //! reject the second request of a persisted query, which adds the query's text.
+//!
+//! After an error or a crash, a `Once` runs `book` again. If that would do harm, make the `Once` resumable, and call
+//! `book` in a step or a commit.
 
 use async_graphql::{Context, Object, Result};
 use tower_idempotency::Once;

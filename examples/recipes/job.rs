@@ -1,8 +1,10 @@
 //! An apalis job. apalis repeats a job if it fails or its worker dies. `book` stands for your work.
 //!
 //! Pass the `Once` to `WorkerBuilder::data`, and also a `Scope` that names the queue, such as `Scope::new("invoices")`,
-//! because two queues can have tasks with the same ID. After a crash, a `Once` runs `book` again. If that would do
-//! harm, make the `Once` resumable, and call `book` in a step or a commit.
+//! because two queues can have tasks with the same ID.
+//!
+//! After an error or a crash, a `Once` runs `book` again. If that would do harm, make the `Once` resumable, and call
+//! `book` in a step or a commit.
 
 use apalis::prelude::*;
 use tower_idempotency::{Once, Scope};

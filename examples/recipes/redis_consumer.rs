@@ -1,7 +1,7 @@
 //! A consumer of a Redis stream that deduplicates messages with `Once`. `book` stands for your work.
 //!
-//! A message that is not acknowledged within a minute is delivered again. In plain mode, `book` can run twice after a
-//! crash. If that would do harm, make the `Once` resumable, and call `book` in a step or a commit.
+//! A message that is not acknowledged within a minute is delivered again. In plain mode, `book` runs again after an
+//! error or a crash. If that would do harm, make the `Once` resumable, and call `book` in a step or a commit.
 //!
 //! Messages are handled concurrently, so they can finish in any order. Give the calls in `book` timeouts, because each
 //! message that hangs occupies a task. If `consume` returns an error, reconnect and call it again. The recipe needs the
