@@ -18,7 +18,7 @@ use tower_idempotency::{
 
 use crate::{
     payments::*,
-    recipes::tonic_once::{Shop, run_once},
+    recipes::tonic_once::{self, Shop, run_once},
 };
 
 const PUSHBACK: &str = "grpc-retry-pushback-ms";
@@ -108,7 +108,8 @@ async fn only_the_recipe_replays_a_retry_whose_map_has_another_order() {
 
 #[tokio::test]
 async fn the_key_is_the_request_id_of_each_caller() {
-    let mut client = PaymentsClient::new(with_once(once(), &Gateway::default()).await);
+    let once = tonic_once::once(MemoryStore::new()).store_timeout(PATIENCE);
+    let mut client = PaymentsClient::new(with_once(once, &Gateway::default()).await);
     let mut charge = async |user: &str, id: &str| {
         let mut request = Request::new(ChargeRequest { request_id: id.to_owned(), ..message(7) });
         request.metadata_mut().insert("authorization", user.parse().unwrap());
@@ -133,6 +134,25 @@ async fn a_final_error_is_replayed_with_its_details() {
         assert_eq!(is_replay(declined.metadata()), is_retry);
     }
     assert_eq!(gateway.charges(), 1);
+}
+
+/// The service config retries `INTERNAL`, and ordinary work would repeat its writes each time.
+#[tokio::test]
+async fn with_the_once_of_the_recipe_a_retry_does_not_repeat_work_that_has_failed() {
+    let once = tonic_once::once(MemoryStore::new()).store_timeout(PATIENCE);
+    let gateway = Gateway::default();
+    let call = async || {
+        let gateway = gateway.clone();
+        let work = async move |_| {
+            gateway.debit().await;
+            Err::<Result<ChargeReply, Status>, _>(Status::internal("the database is down"))
+        };
+        run_once(once.key("anna", "k"), work).await.unwrap_err()
+    };
+    assert_eq!(rejection(&call().await), (Code::Internal, None));
+    let retry = call().await;
+    assert_eq!(gateway.charges(), 1);
+    assert_eq!(rejection(&retry), (Code::FailedPrecondition, Some("outcome-unknown")));
 }
 
 #[tokio::test]
