@@ -61,6 +61,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let pool = PgPoolOptions::new().max_connections(POOL_SIZE).connect_lazy_with((*options).clone());
         App::new()
             .app_data(Data::new(pool))
+            // Only for handlers whose every side effect is in a `step` or a `commit`. A retry repeats any other write.
             .service(web::resource("/v1/charges").post(pay).wrap(layer.clone()))
             // Add your other middleware here, but any timeout after `RunToEndLayer`.
             .wrap(RunToEndLayer)
