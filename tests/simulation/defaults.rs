@@ -9,7 +9,7 @@ use std::{
     io,
     panic::resume_unwind,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -20,7 +20,7 @@ use fastrand::Rng;
 use futures_util::{StreamExt, stream};
 use http::{Request, Response, header::RETRY_AFTER};
 use http_body_util::BodyExt;
-use tokio::time::{advance, timeout};
+use tokio::time::{Instant, advance, timeout};
 use tower::{Layer, ServiceExt, service_fn};
 use tower_idempotency::{
     Attempt, IdempotencyKey, IdempotencyLayer, MemoryStore, OnAbandoned, Outcome, Settled, Store, store::RecordId,
@@ -40,6 +40,8 @@ const KEY: &str = "order";
 const TEMPORARY: &str = "a client gets outcome-unknown with Retry-After";
 const FINAL: &str = "a client gets outcome-unknown without Retry-After";
 const LATE_REPLAY: &str = "a replay follows outcome-unknown";
+const STALL: &str = "a key is free after a stalled claim";
+const FAILED_COMMIT: &str = "a key is free after a commit that has failed in an outage";
 
 const ENDINGS: [Ending; 12] = [
     Ending::Status(201),
@@ -85,9 +87,29 @@ enum Ending {
     BrokenBody { is_streamed: bool },
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reply {
+    Broken,
+    Retryable,
+    Final,
+    Blocked { is_final: bool },
+}
+
+/// What the oracle for blocked keys knows about a history.
+#[derive(Debug, Default)]
+struct Story {
+    entries: usize,
+    /// Whether the latest entry into the handler has not asked for a rerun, or not yet.
+    may_block: bool,
+    /// Whether a process has died with what it knew, or an operator has let two runs overlap.
+    is_disturbed: bool,
+    troubles: Vec<&'static str>,
+}
+
 #[derive(Clone)]
 struct Process {
     plan: Plan,
+    story: Arc<Mutex<Story>>,
     link: Link,
     layer: IdempotencyLayer<Link>,
 }
@@ -99,7 +121,7 @@ fn a_plain_request_enters_its_handler_again_only_for_a_reason() {
         report.lock().unwrap().add_history(seed, &plan, &ledger);
     });
     let reasons = [Reason::ReleasingStatus, Reason::Interrupted, Reason::Operator, Reason::Expiry].map(Reason::event);
-    let events = [SAVED_STEP, COMMIT, TEMPORARY, FINAL, LATE_REPLAY].map(str::to_owned);
+    let events = [SAVED_STEP, COMMIT, TEMPORARY, FINAL, LATE_REPLAY, STALL, FAILED_COMMIT].map(str::to_owned);
     report.require(reasons.into_iter().chain(events).chain(ENDINGS.map(|ending| format!("{ending:?}"))));
 }
 
@@ -125,13 +147,20 @@ async fn history(seed: u64, asks_for_reruns: bool) -> (Plan, Ledger) {
     let (ledger, store) = (Ledger::new(seed), Arc::new(MemoryStore::new()));
     let id = RecordId::new(if has_scope { "shop" } else { "" }.into(), IdempotencyKey::new(KEY).unwrap());
     ledger.lock().reruns.id = Some(id.clone());
-    let start = |number| Process::start(plan, Link::new(number, ledger.clone(), Arc::clone(&store)));
+    let story = Arc::<Mutex<Story>>::default();
+    let start =
+        |number| Process::start(plan, Arc::clone(&story), Link::new(number, ledger.clone(), Arc::clone(&store)));
     let mut processes = [start(0), start(1)];
 
     for _ in 0..rng.u8(3..10) {
         let number = rng.usize(..2);
         if processes[number].link.is_dead() {
             processes[number] = start(number);
+            story.lock().unwrap().is_disturbed = true;
+        }
+        if rng.u8(..10) == 0 {
+            processes[number].link.stall(Duration::from_secs(rng.u64(20..300)));
+            story.lock().unwrap().troubles.push(STALL);
         }
         let patience = Duration::from_millis(rng.choice([100, 3_000, 60_000, 60_000]).unwrap());
         tokio::spawn(timeout(patience, processes[number].clone().call()));
@@ -142,14 +171,25 @@ async fn history(seed: u64, asks_for_reruns: bool) -> (Plan, Ledger) {
             let settled = if rng.bool() { cli.resume(&id).await } else { cli.release(&id).await };
             ledger.note(format!("the operator resumes or releases the key: {settled:?}"));
             ledger.lock().reruns.allow(matches!(settled, Ok(Settled::Done)).then_some(Reason::Operator));
+            story.lock().unwrap().is_disturbed = true;
         }
     }
 
-    ledger.note("the faults stop, and both processes are replaced".to_owned());
+    ledger.note("the faults stop".to_owned());
     ledger.lock().is_healed = true;
+    // The longest outage ends, and so do the looks for the last failed claim.
+    pause(600_000).await;
+    let Story { may_block, is_disturbed, .. } = *story.lock().unwrap();
+    if !may_block && !is_disturbed && !processes.iter().any(|process| process.link.is_dead()) {
+        let is_free = !matches!(processes[0].clone().call().await, Reply::Blocked { .. });
+        ledger.lock().require(is_free, "a key is free if its handler has not started, or has asked for a rerun");
+        story.lock().unwrap().troubles.iter().for_each(|trouble| ledger.occurs(*trouble));
+    }
+
+    ledger.note("both processes are replaced".to_owned());
     processes.iter().for_each(|process| process.link.kill());
     pause(200_000).await;
-    let is_final = start(0).call().await;
+    let is_final = matches!(start(0).call().await, Reply::Final | Reply::Blocked { is_final: true });
     ledger.lock().require(is_final, "four leases after the end of its lease, a key has a final response");
 
     advance(25 * HOUR).await;
@@ -163,8 +203,17 @@ async fn history(seed: u64, asks_for_reruns: bool) -> (Plan, Ledger) {
     (plan, ledger)
 }
 
+impl Story {
+    /// Returns the number of this entry into the handler.
+    fn enter(&mut self) -> usize {
+        self.may_block = true;
+        self.entries += 1;
+        self.entries
+    }
+}
+
 impl Process {
-    fn start(plan: Plan, link: Link) -> Self {
+    fn start(plan: Plan, story: Arc<Mutex<Story>>, link: Link) -> Self {
         let mut layer = IdempotencyLayer::new(link.clone());
         if plan.has_scope {
             layer = layer.scope(|_| Some("shop".into()));
@@ -175,18 +224,17 @@ impl Process {
         if plan.asks_for_reruns {
             layer = layer.on_abandoned(OnAbandoned::Rerun).lease(Duration::from_secs(30));
         }
-        Self { plan, link, layer }
+        Self { plan, story, link, layer }
     }
 
-    /// Sends the request, and returns whether its response is final.
-    async fn call(self) -> bool {
+    async fn call(self) -> Reply {
         let (ledger, layer) = (self.link.ledger.clone(), self.layer.clone());
         let handle =
             move |request: Request<_>| self.clone().handle(request.extensions().get::<Attempt>().unwrap().clone());
         let request = Request::post("/").header("idempotency-key", KEY).body(Body::empty()).unwrap();
-        let Ok(response) = layer.layer(service_fn(handle)).oneshot(request).await else { return false };
+        let Ok(response) = layer.layer(service_fn(handle)).oneshot(request).await else { return Reply::Broken };
         let (head, body) = response.into_parts();
-        let Ok(body) = body.collect().await else { return false };
+        let Ok(body) = body.collect().await else { return Reply::Broken };
         let is_blocked = String::from_utf8_lossy(&body.to_bytes()).contains("outcome-unknown");
         let is_retryable = head.headers.contains_key(RETRY_AFTER);
         ledger.note(format!("a client gets {}, blocked: {is_blocked}, retryable: {is_retryable}", head.status));
@@ -196,12 +244,17 @@ impl Process {
         if head.headers.contains_key("idempotent-replayed") && ledger.lock().occurred.contains(TEMPORARY) {
             ledger.occurs(LATE_REPLAY);
         }
-        !is_retryable
+        match (is_blocked, is_retryable) {
+            (true, _) => Reply::Blocked { is_final: !is_retryable },
+            (false, true) => Reply::Retryable,
+            (false, false) => Reply::Final,
+        }
     }
 
     async fn handle(self, attempt: Attempt) -> Result<Response<Body>, &'static str> {
-        let Self { plan, link, .. } = self;
+        let Self { plan, story, link, .. } = self;
         let ledger = &link.ledger;
+        let entry = story.lock().unwrap().enter();
         link.hazard().await;
         ledger.note(format!("the handler is entered as attempt {}", attempt.number()));
         ledger.lock().handler_is_entered();
@@ -213,13 +266,19 @@ impl Process {
             Some(call) if ledger.roll("call", 4) < 3 => !make(call, &attempt, &link).await,
             _ => false,
         };
+        if has_failed && plan.call == Some(Call::Commit) && link.cut_until() > Instant::now() {
+            story.lock().unwrap().troubles.push(FAILED_COMMIT);
+        }
         let luck = ledger.roll("ending", ENDINGS.len() as u64) as usize;
         let ending = if has_failed && luck == 0 { Ending::Status(500) } else { ENDINGS[luck] };
         link.hazard().await;
         ledger.note(format!("attempt {} ends with {ending:?}", attempt.number()));
         ledger.occurs(format!("{ending:?}"));
         let respond = |status, stated: Option<Outcome>, body| {
-            ledger.lock().reruns.allow(Reason::of_response(status, stated, false));
+            let reason = Reason::of_response(status, stated, false);
+            ledger.lock().reruns.allow(reason);
+            let mut story = story.lock().unwrap();
+            story.may_block &= reason.is_none() || entry < story.entries;
             let head = stated.into_iter().fold(Response::builder(), |head, outcome| head.extension(outcome));
             Ok(head.status(status).body(body).unwrap())
         };

@@ -4,10 +4,13 @@
 //! The plans stay within the conditions that docs/guarantees.md states for that promise, and nothing is excused.
 
 mod busy;
+mod flood;
 mod history;
 mod plan;
 mod restart;
 mod store;
+
+use std::iter::empty;
 
 use super::histories::{for_each_seed, on_paused_time};
 
@@ -39,4 +42,14 @@ fn other_ready_tasks_do_not_keep_the_keys_of_an_outage_blocked() {
         report.lock().unwrap().add_history(seed, &plan, &ledger);
     });
     report.require(busy::all_choices());
+}
+
+#[test]
+fn an_outage_with_more_failed_claims_than_places_blocks_neither_its_first_nor_its_last_keys() {
+    let report = for_each_seed(1, 10, |seed, report| {
+        let plan = flood::Plan::generate(seed);
+        let ledger = on_paused_time(seed, flood::play(seed, &plan));
+        report.lock().unwrap().add_history(seed, &plan, &ledger);
+    });
+    report.require(empty());
 }
