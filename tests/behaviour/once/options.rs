@@ -143,6 +143,19 @@ async fn no_task_and_no_store_outlives_the_last_clone() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_purge_finishes_its_batch_after_its_once_is_dropped() {
+    let store = Arc::new(Faulty::new(MemoryStore::new()));
+    let second = Duration::from_secs(1);
+    Once::new(Arc::clone(&store)).without_purge().retention(second).key("jobs", "old").run(number).await.unwrap();
+    sleep(2 * second).await;
+    store.fail_next(Operation::Purge, Fault::DelayBefore(2 * second));
+    Once::new(Arc::clone(&store)).key("jobs", "new").run(move |_| sleep(second).map(Ok::<_, ()>)).await.unwrap();
+    assert_eq!(store.inner().len(), 2);
+    sleep(2 * second).await;
+    assert_eq!((store.inner().len(), Arc::strong_count(&store)), (1, 1));
+}
+
 #[tokio::test]
 async fn the_longest_duration_overflows_nothing() {
     let once = Once::new(fresh_store())
