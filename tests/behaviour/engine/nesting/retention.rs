@@ -193,6 +193,25 @@ async fn a_nested_key_that_an_operator_or_a_recovery_has_finished_waits_for_the_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_key_that_has_failed_in_a_plain_request_keeps_its_own_retention() {
+    for is_recommended in [false, true] {
+        let (store, mails) = (Arc::new(MemoryStore::new()), Runs::default());
+        let (once, own) = (Once::new(store.clone()).retention(HOUR), mails.clone());
+        let remind = move |is_down: bool| {
+            let mails = own.clone();
+            once.key("reminders", "anna").run(async move |_| if is_down { Err(()) } else { Ok(mails.count()) })
+        };
+        let layer = IdempotencyLayer::new(store).scope(|_| Some("tenant".into()));
+        let layer = if is_recommended { layer.recommended() } else { layer };
+        let nested = remind.clone();
+        assert_eq!(send(&layer, move |_| nested(true).map(|_| status(201))).await, [201]);
+        assert_eq!(remind(false).await.unwrap(), Ran::Now(1));
+        advance(2 * HOUR).await;
+        assert_eq!(remind(false).await.unwrap(), Ran::Now(2), "recommended: {is_recommended}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_key_that_ran_elsewhere_is_kept_once_the_outer_work_has_replayed_it() {
     let (payroll, layer) = (Payroll::new(Shape::Bare), in_memory());
     assert!(payroll.clone().pay_all().await.is_err());
