@@ -111,13 +111,36 @@ async fn inner_compress_leaves_a_guarded_response_readable_for_every_retry() {
         let accepted = async |request: HttpRequest| {
             request.headers().get("accept-encoding").unwrap().to_str().unwrap().repeat(1000)
         };
-        app.service(web::resource("/").to(accepted).wrap(Compress::default()).wrap(layer.clone()));
+        app.service(web::scope("").route("/", web::to(accepted)).wrap(Compress::default()).wrap(layer.clone()));
     });
     let gzip = "accept-encoding: gzip\r\n";
     assert_eq!(server.post("/", gzip, "").await.values("content-encoding"), ["gzip"], "without a key");
     let text = "identity".repeat(1000);
     assert_eq!(server.post("/", &format!("{KEY}{gzip}"), "").await.body, text);
     assert_eq!(server.pay().await.replayed(), Some(&*text));
+}
+
+#[actix_web::test]
+async fn middleware_may_keep_a_clone_of_a_routed_request() {
+    let audit = async |request: ServiceRequest, next: Next<_>| {
+        let kept = request.request().clone();
+        let response = next.call(request).await;
+        drop(kept);
+        response
+    };
+    let order = async || "ordered";
+    let app = App::new()
+        .service(web::resource("/resource").to(order).wrap(layer()).wrap(from_fn(audit)))
+        .route("/route", web::to(order).wrap(layer()).wrap(from_fn(audit)))
+        .default_service(web::to(order).wrap(layer()).wrap(from_fn(audit)));
+    let app = test::init_service(app).await;
+    for path in ["/resource", "/route", "/default"] {
+        for is_replay in [false, true] {
+            let response = payment().uri(path).insert_header(("accept-encoding", "gzip")).send_request(&app).await;
+            let found = (response.status().as_u16(), response.headers().contains_key("idempotent-replayed"));
+            assert_eq!(found, (200, is_replay), "{path}");
+        }
+    }
 }
 
 #[actix_web::test]
