@@ -106,3 +106,29 @@ async fn the_warning_about_a_slow_run_says_what_run_timeout_repeats() {
     assert_eq!(commits.total(), 2);
     assert_ne!(log.events("run_slow", &["`run_timeout`", "plain mode", "commit"]), [""; 0], "{}", log.text());
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_warning_promises_a_rerun_to_a_request_that_runs_at_most_once() {
+    let (log, _guard) = Log::start();
+    let (store, layer) = faulty();
+    let layer = layer.lease(30 * SECOND).retention(600 * SECOND).run_timeout(300 * SECOND);
+    assert_eq!(call(&layer, "slow", |_| pending()).await.unwrap().problem(), "timed-out");
+    store.fail_all(Operation::Complete, Fault::BeforeEffect);
+    charge(&layer, "unsaved", &Charges::free()).await;
+    assert_eq!(layer.drain(700 * SECOND).await, 0);
+
+    let stopped = Charges::held();
+    let shut_down = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let (log, _guard) = Log::start();
+        runtime.spawn(charge(&IdempotencyLayer::new(MemoryStore::new()), "stopped", &stopped));
+        runtime.block_on(stopped.runs.reach(1));
+        drop(runtime);
+        log
+    };
+    let at_shutdown = std::thread::spawn(shut_down).join().unwrap();
+
+    for (log, code) in [(&log, "run_slow"), (&log, "write_given_up"), (&at_shutdown, "run_stopped_by_shutdown")] {
+        assert_eq!(log.events(code, &["treated as after a crash"]).len(), 1, "{code}: {}", log.text());
+    }
+}
