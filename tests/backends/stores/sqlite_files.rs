@@ -183,3 +183,23 @@ async fn a_full_database_refuses_what_has_no_room_keeps_what_it_has_and_heals_by
     assert_eq!(store.complete(&id("k"), token, &long, DAY).await.unwrap(), Fenced::Applied);
     assert_eq!(store.lookup(&id("k")).await.unwrap().unwrap().state, State::Completed(long));
 }
+
+#[tokio::test]
+async fn a_long_wal_is_truncated_if_the_path_is_a_symlink_or_a_uri() {
+    let folder = Folder::new();
+    let _target = folder.store().await;
+    let link = folder.path().join("link.db");
+    std::os::unix::fs::symlink(folder.file(), &link).unwrap();
+    let uri = format!("file:{}", folder.file().display());
+    for (key, options) in [("link", SqliteStore::options(link)), ("uri", SqliteConnectOptions::new().filename(uri))] {
+        let store = patient(SqlitePoolOptions::new().connect_lazy_with(options));
+        store.check().await.unwrap();
+        // SQLite reuses a WAL without shrinking it, so it ignores whatever follows the last commit.
+        let wal = fs::OpenOptions::new().write(true).open(folder.path().join("shop.db-wal")).unwrap();
+        wal.set_len(200 << 20).unwrap();
+
+        claimed(&store, key).await;
+        let length = wal.metadata().unwrap().len();
+        assert!(length < 1 << 20, "{key}: the WAL has {length} bytes");
+    }
+}
