@@ -33,7 +33,7 @@ struct SlowServer {
 impl SlowServer {
     async fn store(self: &Arc<Self>) -> RedisStore<ManagedRedis> {
         let server = Arc::clone(self);
-        RedisStore::connect_with(move || Arc::clone(&server).connect()).await.unwrap()
+        RedisStore::connect_with(move || Arc::clone(&server).connect()).allow_eviction().await.unwrap()
     }
 
     async fn connect(self: Arc<Self>) -> Result<MultiplexedConnection, RedisError> {
