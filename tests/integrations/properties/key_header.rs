@@ -13,6 +13,10 @@ pub(crate) fn holds(data: &[u8]) {
     let data = data.trim_ascii();
     let parsed = IdempotencyKey::parse([&line], Profile::Default);
     let (text, expected) = (parsed.as_ref().ok().map(IdempotencyKey::as_str), expected(data));
+    // A placeholder such as `null` is well-formed, and is rejected for its meaning.
+    if parsed == Err(KeyError::Placeholder) {
+        return assert!(expected.is_some(), "{line:?}");
+    }
     assert_eq!(text, expected.as_deref(), "{line:?}");
     assert_eq!(IdempotencyKey::parse([&line, &line], Profile::Default), Err(KeyError::Repeated));
 
