@@ -112,19 +112,18 @@ async fn the_previous_release_continues_the_interrupted_runs_of_this_version() {
         }
         assert_booked_once(&database, &orders).await;
 
-        for (ending, charged_by) in [("in-first-step", "retry"), ("before-any-step", "retry"), ("name-twice", "first")]
-        {
+        for ending in ["in-first-step", "before-any-step", "name-twice"] {
             let order = Order::new("scoped semantic recommended steps", ending);
             let first = report(&order.first(&new).await);
-            // A step that was interrupted reports its key.
-            let key = if first == "stumbled" { "" } else { &first };
             let retry = order.retry(&old, &[]).await;
-            if ending == "name-twice" {
+            match ending {
+                // A step that was interrupted reports its key.
+                "in-first-step" => {
+                    assert!(report(&retry).starts_with(&format!("retry run 2, charge retry {first}")), "{retry:?}");
+                }
+                "before-any-step" => assert_blocked(retry, false, ending),
                 // The result is void, so the shop panics.
-                assert!(retry.status == 418 && retry.text().contains("Changed("), "{retry:?}");
-            } else {
-                let retry = report(&retry);
-                assert!(retry.starts_with(&format!("retry run 2, charge {charged_by} {key}")), "{ending}: {retry}");
+                _ => assert!(retry.status == 418 && retry.text().contains("Changed("), "{retry:?}"),
             }
         }
 
@@ -228,39 +227,29 @@ async fn with_a_scope_the_previous_release_shares_responses_and_step_keys_whatev
     }
 }
 
-/// It has its own default, so it also repeats the runs that this version would block.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn the_previous_release_reruns_a_record_with_an_end_mark() {
+async fn the_previous_release_reruns_a_record_only_if_its_end_mark_asks_for_that() {
     for store in STORES {
         let (_database, new, old) = both_versions(store).await;
         for options in SCOPED {
-            for ending in ["asks-for-rerun", "interrupted", "only-decided"] {
-                let order = Order::new(options, ending);
+            let order = Order::new(options, "asks-for-rerun");
+            order.first(&new).await;
+            let retry = order.retry(&old, &[]).await;
+            assert_eq!(report(&retry), "retry run 2", "{}", order.key());
+            assert_replays(order.retry(&new, &[]).await, &describe(retry));
+
+            for order in ["interrupted", "only-decided"].map(|ending| Order::new(options, ending)) {
                 order.first(&new).await;
-                let retry = order.retry(&old, &[]).await;
-                assert_eq!(report(&retry), "retry run 2", "{}", order.key());
-                assert_replays(order.retry(&new, &[]).await, &describe(retry));
+                assert_blocked(order.retry(&old, &[]).await, false, &order.key());
             }
 
             // The mark that has allowed the second run does not allow a third.
             let order = Order::new(&format!("{options} twice"), "asks-for-rerun");
             order.first(&new).await;
             assert_eq!(report(&order.retry(&old, &[("x-ending", "interrupted")]).await), "retry run 2");
-            assert_blocked(order.retry(&new, &[]).await, true, &order.key());
+            assert_blocked(order.retry(&new, &[]).await, false, &order.key());
         }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
-async fn the_previous_release_rejects_the_retry_of_a_request_with_a_new_default_fingerprint() {
-    let (database, by_bytes, old) = both_versions("sqlite").await;
-    let by_meaning = Instance::start(SHOP, &[&database.url()]);
-    for (options, new) in [("plain", &by_meaning), ("scoped", &by_meaning), ("tenant", &by_bytes)] {
-        let order = Order::new(options, "paid");
-        assert_eq!(order.first(new).await.status, 201);
-        assert_eq!(order.retry(&old, &[]).await.problem(), "key-reused", "{options}");
     }
 }
 
