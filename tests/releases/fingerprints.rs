@@ -94,7 +94,7 @@ async fn no_other_subject_gets_a_record_after_0_2_0() {
     for release in releases_after("0.2.0") {
         for store in STORES {
             let (shop, _database, _) = load(release, store).await;
-            for case in cases().filter(|case| case.is_unscoped() && case.features.contains("subject")) {
+            for case in cases().filter(|case| case.is_unscoped()) {
                 assert_rejected(case.retry(&shop, Differs::InItsSubject).await, case);
             }
         }

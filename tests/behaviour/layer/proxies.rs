@@ -30,6 +30,23 @@ async fn a_partner_with_another_client_certificate_gets_no_replay() {
     }
 }
 
+/// The record has the fingerprint that 0.2.0 would have stored for the partner's request.
+#[tokio::test]
+async fn a_partner_with_a_certificate_gets_no_record_of_a_caller_without_one() {
+    for lines in [&[][..], &[HOST]] {
+        let with_subject = [lines, &[("ssl-client-subject-dn", "CN=acme")]].concat();
+        assert!(!is_retry(lines, &with_subject).await);
+
+        let layer = IdempotencyLayer::new(fresh_store()).store_timeout(PATIENCE).on_abandoned(OnAbandoned::Rerun);
+        let handler = async |attempt: Attempt| (Outcome::Interrupted, attempt.number().to_string());
+        let app = Router::new().route("/pay", post(handler)).layer(layer);
+        for attempt in ["1", "2", "3"] {
+            assert_eq!(post_to(&app, lines, "").await.text(), attempt);
+            assert_eq!(post_to(&app, &with_subject, "").await.problem(), "key-reused");
+        }
+    }
+}
+
 #[tokio::test]
 async fn a_retry_may_come_through_another_proxy_or_from_another_address() {
     let names = "x-site-deployment-id x-appengine-user-ip x-proxyuser-ip ssl_server_s_dn x-ssl-cipher \
