@@ -1,6 +1,9 @@
 //! Keys that stand for a missing value, such as `undefined`, which different operations would share.
 
-use tower_idempotency::{IdempotencyKey, KeySource, KeySyntax, Profile, Rejection, Settled, store::RecordId};
+use tower_idempotency::{
+    KeyError, KeySource, KeySyntax, Once, OnceError, Profile, Rejection, Settled,
+    store::{Claim, Lease, Token},
+};
 
 use super::*;
 
@@ -111,8 +114,21 @@ async fn a_second_event_with_a_placeholder_in_a_field_of_its_id_is_not_acknowled
 #[tokio::test]
 async fn an_operator_can_reach_a_record_whose_key_is_a_placeholder() {
     let store = fresh_store();
-    let job = tower_idempotency::Once::new(store.clone()).key("orders", "null");
-    job.run(async |_| Err::<(), _>(())).await.unwrap_err();
-    let id = RecordId::new("orders".into(), IdempotencyKey::new("null").unwrap());
+    let id = Once::new(store.clone()).key("orders", "null").id().unwrap();
+    let ended = Lease { term: Duration::ZERO, unsettled: Duration::from_secs(3600) };
+    let claim = Claim::new(Token::random(), support::calls::claim().fingerprint, ended);
+    let _ = store.claim(&id, &claim).await.unwrap();
     assert_eq!(layer_on(&store).release(&id).await.unwrap(), Settled::Done);
+}
+
+#[tokio::test]
+async fn a_once_rejects_a_placeholder_instead_of_skipping_the_second_message() {
+    let (once, runs) = (Once::new(fresh_store()), Runs::default());
+    for key in [once.key("orders", "undefined"), once.key("orders", "NULL"), once.key_from("orders", uuid::Uuid::nil())]
+    {
+        let runs = runs.clone();
+        let error = key.run(async move |_| Ok::<_, ()>(runs.count())).await.unwrap_err();
+        assert!(matches!(error, OnceError::Refused(Rejection::KeyMalformed(KeyError::Placeholder))), "{error:?}");
+    }
+    assert_eq!(runs.total(), 0);
 }
