@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use actix_web::{
-    App, HttpRequest,
-    dev::ServiceRequest,
+    App, Error, HttpRequest,
+    body::MessageBody,
+    dev::{ServiceRequest, ServiceResponse},
     error::ErrorUnauthorized,
     middleware::{Compress, Next, from_fn},
     test::{self, TestRequest},
@@ -122,12 +123,12 @@ async fn inner_compress_leaves_a_guarded_response_readable_for_every_retry() {
 
 #[actix_web::test]
 async fn middleware_may_keep_a_clone_of_a_routed_request() {
-    let audit = async |request: ServiceRequest, next: Next<_>| {
+    async fn audit<B: MessageBody>(request: ServiceRequest, next: Next<B>) -> Result<ServiceResponse<B>, Error> {
         let kept = request.request().clone();
         let response = next.call(request).await;
         drop(kept);
         response
-    };
+    }
     let order = async || "ordered";
     let app = App::new()
         .service(web::resource("/resource").to(order).wrap(layer()).wrap(from_fn(audit)))
