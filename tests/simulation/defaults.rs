@@ -37,11 +37,17 @@ use super::{
 
 const KEY: &str = "order";
 
+/// Four default leases.
+const DOUBT: Duration = Duration::from_secs(120);
+
 const TEMPORARY: &str = "a client gets outcome-unknown with Retry-After";
 const FINAL: &str = "a client gets outcome-unknown without Retry-After";
 const LATE_REPLAY: &str = "a replay follows outcome-unknown";
+const REFUSED: &str = "a layer without steps refuses a call";
 const STALL: &str = "a key is free after a stalled claim";
 const FAILED_COMMIT: &str = "a key is free after a commit that has failed in an outage";
+
+const NO_STEPS: &str = "no step or commit starts in a layer that runs requests at most once";
 
 const ENDINGS: [Ending; 12] = [
     Ending::Status(201),
@@ -62,6 +68,8 @@ const ENDINGS: [Ending; 12] = [
 struct Plan {
     call: Option<Call>,
     has_scope: bool,
+    /// Without a recovery, the layer refuses a step or a commit.
+    has_recovery: bool,
     /// Without `run_timeout`, a run that hangs ends with its process.
     has_run_timeout: bool,
     /// Whether this is the control, which the oracle judges as if it had the default.
@@ -99,6 +107,9 @@ enum Reply {
 #[derive(Debug, Default)]
 struct Story {
     entries: usize,
+    entered_at: Option<Instant>,
+    /// Whether a run has panicked or had a step refused, after which `outcome-unknown` is final at once.
+    is_broken_off: bool,
     /// Whether the latest entry into the handler has not asked for a rerun, or not yet.
     may_block: bool,
     /// Whether a process has died with what it knew, or an operator has let two runs overlap.
@@ -121,7 +132,7 @@ fn a_plain_request_enters_its_handler_again_only_for_a_reason() {
         report.lock().unwrap().add_history(seed, &plan, &ledger);
     });
     let reasons = [Reason::ReleasingStatus, Reason::Interrupted, Reason::Operator, Reason::Expiry].map(Reason::event);
-    let events = [SAVED_STEP, COMMIT, TEMPORARY, FINAL, LATE_REPLAY, STALL, FAILED_COMMIT].map(str::to_owned);
+    let events = [SAVED_STEP, COMMIT, TEMPORARY, FINAL, LATE_REPLAY, REFUSED, STALL, FAILED_COMMIT].map(str::to_owned);
     report.require(reasons.into_iter().chain(events).chain(ENDINGS.map(|ending| format!("{ending:?}"))));
 }
 
@@ -143,10 +154,12 @@ async fn history(seed: u64, asks_for_reruns: bool) -> (Plan, Ledger) {
     let call = [Call::Decision, Call::Step, Call::Commit].get(rng.usize(..8)).copied();
     // The simulated database keeps receipts only for keys with a scope.
     let has_scope = rng.bool() || call == Some(Call::Commit);
-    let plan = Plan { call, has_scope, has_run_timeout: rng.u8(..4) == 0, asks_for_reruns };
+    let has_recovery = matches!(call, Some(Call::Step | Call::Commit)) && rng.u8(..3) > 0;
+    let plan = Plan { call, has_scope, has_recovery, has_run_timeout: rng.u8(..4) == 0, asks_for_reruns };
     let (ledger, store) = (Ledger::new(seed), Arc::new(MemoryStore::new()));
     let id = RecordId::new(if has_scope { "shop" } else { "" }.into(), IdempotencyKey::new(KEY).unwrap());
     ledger.lock().reruns.id = Some(id.clone());
+    ledger.lock().reruns.allows_steps = has_recovery;
     let story = Arc::<Mutex<Story>>::default();
     let start =
         |number| Process::start(plan, Arc::clone(&story), Link::new(number, ledger.clone(), Arc::clone(&store)));
@@ -192,6 +205,9 @@ async fn history(seed: u64, asks_for_reruns: bool) -> (Plan, Ledger) {
     let is_final = matches!(start(0).call().await, Reply::Final | Reply::Blocked { is_final: true });
     ledger.lock().require(is_final, "four leases after the end of its lease, a key has a final response");
 
+    if has_recovery {
+        return (plan, ledger);
+    }
     advance(25 * HOUR).await;
     let has_expired = store.lookup(&id).await.unwrap().is_none();
     ledger.lock().require(has_expired, "a record expires by itself, even if it blocks its retries");
@@ -207,8 +223,14 @@ impl Story {
     /// Returns the number of this entry into the handler.
     fn enter(&mut self) -> usize {
         self.may_block = true;
+        self.entered_at = Some(Instant::now());
         self.entries += 1;
         self.entries
+    }
+
+    /// Returns whether a call of the latest run may still be under way, as after a crash or a timeout.
+    fn is_in_doubt(&self) -> bool {
+        !self.is_broken_off && self.entered_at.is_some_and(|entry| entry.elapsed() < DOUBT)
     }
 }
 
@@ -217,6 +239,10 @@ impl Process {
         let mut layer = IdempotencyLayer::new(link.clone());
         if plan.has_scope {
             layer = layer.scope(|_| Some("shop".into()));
+        }
+        if plan.has_recovery {
+            // The scan is off, so only retries enter the work.
+            layer = layer.recover(KEY, async |_| Err("the recovery never runs".into())).without_search();
         }
         if plan.has_run_timeout {
             layer = layer.run_timeout(Duration::from_secs(20));
@@ -228,7 +254,10 @@ impl Process {
     }
 
     async fn call(self) -> Reply {
-        let (ledger, layer) = (self.link.ledger.clone(), self.layer.clone());
+        let ledger = self.link.ledger.clone();
+        let layer = self.layer.clone();
+        let story = Arc::clone(&self.story);
+        let was_in_doubt = story.lock().unwrap().is_in_doubt();
         let handle =
             move |request: Request<_>| self.clone().handle(request.extensions().get::<Attempt>().unwrap().clone());
         let request = Request::post("/").header("idempotency-key", KEY).body(Body::empty()).unwrap();
@@ -240,6 +269,8 @@ impl Process {
         ledger.note(format!("a client gets {}, blocked: {is_blocked}, retryable: {is_retryable}", head.status));
         if is_blocked {
             ledger.occurs(if is_retryable { TEMPORARY } else { FINAL });
+            let is_early = !is_retryable && was_in_doubt && story.lock().unwrap().is_in_doubt();
+            ledger.lock().require(!is_early, "only a panic and a refused step are final at once");
         }
         if head.headers.contains_key("idempotent-replayed") && ledger.lock().occurred.contains(TEMPORARY) {
             ledger.occurs(LATE_REPLAY);
@@ -262,11 +293,17 @@ impl Process {
             link.cut_off(Duration::from_secs(20 + ledger.roll("failover", 150)));
         }
         link.work().await;
-        let has_failed = match plan.call {
-            Some(call) if ledger.roll("call", 4) < 3 => !make(call, &attempt, &link).await,
-            _ => false,
+        let call = plan.call.filter(|_| ledger.roll("call", 4) < 3);
+        let is_refused = matches!(call, Some(Call::Step | Call::Commit)) && !plan.has_recovery && !plan.asks_for_reruns;
+        if is_refused {
+            ledger.occurs(REFUSED);
+            story.lock().unwrap().is_broken_off = true;
+        }
+        let has_failed = match call {
+            Some(call) => !make(call, &attempt, &link, || ledger.lock().require(!is_refused, NO_STEPS)).await,
+            None => false,
         };
-        if has_failed && plan.call == Some(Call::Commit) && link.cut_until() > Instant::now() {
+        if has_failed && !is_refused && call == Some(Call::Commit) && link.cut_until() > Instant::now() {
             story.lock().unwrap().troubles.push(FAILED_COMMIT);
         }
         let luck = ledger.roll("ending", ENDINGS.len() as u64) as usize;
@@ -275,7 +312,7 @@ impl Process {
         ledger.note(format!("attempt {} ends with {ending:?}", attempt.number()));
         ledger.occurs(format!("{ending:?}"));
         let respond = |status, stated: Option<Outcome>, body| {
-            let reason = Reason::of_response(status, stated, false);
+            let reason = Reason::of_response(status, stated, false).filter(|_| !is_refused);
             ledger.lock().reruns.allow(reason);
             let mut story = story.lock().unwrap();
             story.may_block &= reason.is_none() || entry < story.entries;
@@ -288,7 +325,10 @@ impl Process {
             Ending::BrokenBody { is_streamed } => respond(201, None, broken_body(if is_streamed { 4000 } else { 10 })),
             Ending::ServiceError => Err("the service fails"),
             // Unlike `panic!`, this prints nothing.
-            Ending::Panic => resume_unwind(Box::new(())),
+            Ending::Panic => {
+                story.lock().unwrap().is_broken_off = true;
+                resume_unwind(Box::new(()))
+            }
             Ending::Crash => {
                 link.kill();
                 pending().await
@@ -298,9 +338,10 @@ impl Process {
     }
 }
 
-/// Returns whether the call has succeeded.
-async fn make(call: Call, attempt: &Attempt, link: &Link) -> bool {
+/// Returns whether the call has succeeded. Its closure calls `on_start` first.
+async fn make(call: Call, attempt: &Attempt, link: &Link, on_start: impl Fn()) -> bool {
     let work = async || {
+        on_start();
         link.work().await;
         link.hazard().await;
         if link.ledger.roll("work", 4) == 3 { Err(()) } else { Ok(()) }
