@@ -2,6 +2,12 @@
 
 pub(crate) mod harness;
 
+/// A plain layer has no steps, unless it has declared reruns.
+mod plain {
+    mod allowed;
+    mod refused;
+}
+
 /// Which names a call may have, and what happens if one is used twice.
 mod names {
     mod repeats;
@@ -70,7 +76,7 @@ mod nesting {
 /// A resumable layer within another layer.
 mod stacking {
     mod inner_layer;
-    mod retries;
+    mod old_records;
 }
 
 /// A slow run with steps, whose key a retry has taken over.

@@ -18,7 +18,7 @@ async fn buy(attempt: Attempt, reads: Runs) -> Result<String, StepError<StatusCo
 async fn a_decision_is_in_the_record_before_a_step_begins_in_every_set_up() {
     for set_up in [std::convert::identity, IdempotencyLayer::recommended, IdempotencyLayer::resumable] {
         let store = Arc::new(MemoryStore::new());
-        let layer = set_up(IdempotencyLayer::new(store.clone()).scope(|_| Some("tenant".into())));
+        let layer = set_up(rerunning(store.clone()));
         let handler = async move |attempt: Attempt| {
             for (round, cents) in [("first", 5), ("second", 7)] {
                 attempt.decide(&format!("{round} price"), async || Ok(cents)).await?;
@@ -156,7 +156,7 @@ async fn a_mistake_in_a_decision_says_its_cure_and_leaves_the_key_to_the_correct
 async fn a_late_run_does_not_act_on_a_decision_that_another_run_has_made_differently() {
     for set_up in [IdempotencyLayer::recommended, IdempotencyLayer::resumable] {
         let store = Arc::new(MemoryStore::new());
-        let layer = move |store| set_up(IdempotencyLayer::new(store).scope(|_| Some("tenant".into())));
+        let layer = move |store| set_up(rerunning(store));
         let (own, charges) = (store.clone(), Runs::default());
         let own_charges = charges.clone();
         let late = async move |attempt: Attempt| {

@@ -27,6 +27,11 @@ pub(super) fn layer<S: Store>(store: S) -> IdempotencyLayer<S> {
     IdempotencyLayer::new(store).scope(|_| Some("shop".into())).store_timeout(PATIENCE)
 }
 
+/// Returns a layer that has steps although it has no recovery function.
+pub(super) fn rerunning<S: Store>(store: S) -> IdempotencyLayer<S> {
+    layer(store).on_abandoned(OnAbandoned::Rerun).lease(MINUTE / 2)
+}
+
 pub(super) fn id(key: &str) -> RecordId {
     RecordId::new("shop".into(), IdempotencyKey::new(key).unwrap())
 }

@@ -37,10 +37,14 @@ async fn scans_in(time: Duration, store: &Counted) -> usize {
 
 /// Returns a layer whose scan has backed off, and will next wake in 50 minutes.
 async fn backed_off(memory: &Arc<MemoryStore>) -> (Layer, Counted) {
+    backed_off_with(layer, memory).await
+}
+
+async fn backed_off_with(new_layer: fn(Counted) -> Layer, memory: &Arc<MemoryStore>) -> (Layer, Counted) {
     // The tasks of an earlier case have to end first, or this layer would wake at their times.
     sleep(MOMENT).await;
     let store = counted(memory);
-    let layer = layer(store.clone()).recommended();
+    let layer = new_layer(store.clone()).recommended();
     browse(&layer, "first").await;
     sleep(2 * HOUR + 10 * MINUTE + MINUTE / 2).await;
     assert_eq!(scans_in(HOUR, &store).await, 1);
@@ -66,7 +70,7 @@ async fn charge(attempt: Attempt) -> Result<(), StepError<StatusCode>> {
 
 /// Lets another process, which does not scan, interrupt a run. With the key `idle`, that run has no step.
 async fn crash(memory: &Arc<MemoryStore>, key: &str) {
-    pay(&layer(memory.clone()).recommended().without_search().without_purge(), key).await;
+    pay(&rerunning(memory.clone()).recommended().without_search().without_purge(), key).await;
 }
 
 fn warnings(log: &Log) -> usize {
@@ -140,7 +144,7 @@ async fn a_process_that_only_watches_keeps_the_pace() {
 
 #[tokio::test(start_paused = true)]
 async fn the_first_step_restores_the_pace_at_once_and_for_good() {
-    let (layer, store) = backed_off(&Arc::default()).await;
+    let (layer, store) = backed_off_with(rerunning, &Arc::default()).await;
     let app = Router::new().route("/", post_boxed(charge)).route_layer(layer);
     assert_wakes(&store, "a step", send(&app, "k")).await;
 }
@@ -191,9 +195,9 @@ async fn a_step_of_a_nested_run_restores_the_pace_but_the_nested_run_alone_does_
 async fn a_step_within_stacked_layers_restores_the_pace_of_either() {
     for is_inner in [false, true] {
         let memory = Arc::default();
-        let (scanning, store) = backed_off(&memory).await;
-        let other = layer(counted(&memory));
-        let (inner, outer) = if is_inner { (scanning, other) } else { (other.resumable(), scanning) };
+        let (scanning, store) = backed_off_with(rerunning, &memory).await;
+        let other = rerunning(counted(&memory));
+        let (inner, outer) = if is_inner { (scanning, other) } else { (other, scanning) };
         let app = Router::new().route("/", post_boxed(charge)).route_layer(inner).route_layer(outer);
         assert_wakes(&store, if is_inner { "inner" } else { "outer" }, send(&app, "k")).await;
     }
@@ -251,7 +255,7 @@ async fn after_a_restart_a_crashed_step_is_reported_as_soon_as_its_long_lease_ha
     let (log, _guard) = Log::start();
     let memory = Arc::new(MemoryStore::new());
     let dying = Arc::new(Faulty::new(memory.clone()));
-    let before = layer(dying.clone()).recommended().lease(35 * MINUTE).without_search();
+    let before = rerunning(dying.clone()).recommended().lease(35 * MINUTE).without_search();
     let hang =
         async |attempt: Attempt| attempt.step("charge", |_| std::future::pending::<Result<(), StatusCode>>()).await;
     let app = Router::new().route("/", post(hang)).route_layer(before);

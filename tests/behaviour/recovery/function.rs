@@ -65,7 +65,7 @@ async fn a_step_that_was_cut_off_gets_the_same_key_for_the_gateway() {
 
 #[tokio::test(start_paused = true)]
 async fn each_function_gets_only_the_records_of_its_own_layer() {
-    let base = layer(MemoryStore::new()).recommended();
+    let base = rerunning(MemoryStore::new()).recommended();
     let ((payments, paid), (payouts, paid_out)) =
         (refunding(base.clone(), "payments"), refunding(base.clone(), "payouts"));
     pay(&payments, "a").await;

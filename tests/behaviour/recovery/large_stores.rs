@@ -93,7 +93,7 @@ async fn more_half_done_records_than_fit_on_a_page_are_all_found() {
 async fn a_sql_store_is_read_quickly_for_marked_records_and_slowly_for_all_others() {
     for kind in sql_kinds() {
         let store = super::timed::Timed::new(Fresh::of(kind));
-        let serving = layer(store.clone()).recommended().without_search();
+        let serving = rerunning(store.clone()).recommended().without_search();
         for key in 0..10 {
             pay(&serving, &key.to_string()).await;
             browse(&serving, &format!("done-{key}")).await;

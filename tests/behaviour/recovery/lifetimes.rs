@@ -77,7 +77,7 @@ async fn neither_the_mark_of_a_stuck_key_nor_a_longer_lifetime_changes_its_attem
         let store = Fresh::of(kind);
         interrupt(Once::new(store.clone()).on_abandoned(OnAbandoned::Refuse), "blocked").await;
         // Version 0.1.3 keeps half-done work for seven days.
-        pay(&layer(store.clone()).retention(7 * DAY), "old").await;
+        pay(&rerunning(store.clone()).retention(7 * DAY), "old").await;
         let since = async |key| match listed(&store, key).await.unwrap() {
             Summary { phase: Phase::Abandoned { since }, attempt: 1, .. } => since,
             other => panic!("{kind}: {other:?}"),
@@ -119,12 +119,12 @@ async fn on_redis_the_scan_keeps_a_blocked_key_even_if_0_1_5_has_written_it() {
     server.command::<()>(&["SET", &name("old"), &record, "PX", &century.to_string()]);
     ["new", "old"].into_iter().for_each(age);
 
-    let rerunning = layer(store.clone()).recommended().recover_after(SOON);
-    let _service = rerunning.layer(());
+    let scanning = layer(store.clone()).recommended().recover_after(SOON);
+    let _service = scanning.layer(());
     await_scan(&store, age).await;
     assert!(listed(&store, "old").await.is_some() && listed(&store, "new").await.is_some());
 
-    let _refusing = rerunning.on_abandoned(OnAbandoned::Refuse).layer(());
+    let _refusing = scanning.on_abandoned(OnAbandoned::Refuse).layer(());
     until("it is marked as blocked", || async { (left("old") > 100 * YEAR).then_some(()) }).await;
     assert!(listed(&store, "old").await.unwrap().known_age().unwrap() >= 8 * DAY);
     await_scan(&store, age).await;
@@ -134,7 +134,7 @@ async fn on_redis_the_scan_keeps_a_blocked_key_even_if_0_1_5_has_written_it() {
 async fn a_stuck_key_of_a_plain_layer_still_expires_with_its_retention() {
     let (log, _guard) = support::log::Log::start();
     let store = Arc::new(MemoryStore::new());
-    pay(&layer(Arc::clone(&store)).retention(HOUR), "k").await;
+    pay(&rerunning(Arc::clone(&store)).retention(HOUR), "k").await;
     let _service = layer(Arc::clone(&store)).recommended().layer(());
     sleep(HOUR + MINUTE).await;
     assert_eq!(log.events("key_stuck", &[]).len(), 1);

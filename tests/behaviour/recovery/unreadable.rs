@@ -11,7 +11,7 @@ async fn an_unreadable_record_is_reported_once_an_hour_until_a_retry_finishes_it
     let (log, _guard) = Log::start();
     let store = Arc::new(MemoryStore::new());
     let encrypted: Arc<dyn Store> = Arc::new(EncryptedStore::new(store.clone(), EncryptionKeys::new(1, [7; 32])));
-    let serving = layer(encrypted).recommended().without_search();
+    let serving = rerunning(encrypted).recommended().without_search();
     assert_eq!(pay(&serving, "k").await.0, 504);
     let _scanning = layer(store).recommended().layer(());
     for (minutes, warnings) in [(4, 0), (3, 1), (50, 1), (10, 2)] {

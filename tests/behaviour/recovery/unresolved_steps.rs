@@ -152,7 +152,7 @@ async fn a_half_done_record_outlasts_a_long_outage_and_a_new_name() {
 async fn a_half_done_record_that_was_kept_for_seven_days_is_kept_for_good() {
     for can_keep in [true, false] {
         let store = Arc::new(MemoryStore::new());
-        pay(&layer(store.clone()).retention(7 * DAY), "k").await;
+        pay(&rerunning(store.clone()).retention(7 * DAY), "k").await;
         let mut store = Paged::new(store, 1000);
         store.can_keep = can_keep;
         let searching = layer(store).recommended();

@@ -137,6 +137,11 @@ async fn a_failed_commit_waits_up_to_a_second_for_another_branch_to_replay_the_s
 
 #[tokio::test(start_paused = true)]
 async fn a_commit_that_could_not_start_is_not_taken_for_a_step_later() {
-    let first = ("store fails every renew; try { commit a }; store heals; fail", "a got Store, 500");
-    check(RESUMABLE_IN_PLAIN, &[first, ("commit a { fail }", "ran a, 500"), ("respond 404", "404")]).await;
+    // A receipt cannot save five decisions, so the commit needs a write of the step list.
+    let first = (
+        "step hold; decide b; decide c; decide d; decide e; decide f; \
+         store fails every renew; try { commit a }; store heals; fail",
+        "ran hold, ran b, ran c, ran d, ran e, ran f, a got Store, 500",
+    );
+    check(RESUMABLE, &[first, ("step hold; commit a { fail }", "ran a, 500"), ("step hold; respond 404", "404")]).await;
 }

@@ -57,9 +57,9 @@ async fn no_step_starts_over_a_failed_commit_that_is_found_to_have_arrived_unles
 #[tokio::test(start_paused = true)]
 async fn a_slow_run_reclaims_its_record_during_a_commit_but_not_after_one_has_failed() {
     let during = ("commit a { send; retry { fail }; sleep 60s }", "ran a, retry { 500 }, committed a, 201");
-    check(PLAIN.with_rerun(), &[during, ("fail", "201")]).await;
+    check(PLAIN, &[during, ("fail", "201")]).await;
     let after = "try { commit a { fail } }; retry { fail }; sleep 60s; commit a";
-    check(PLAIN.with_rerun(), &[(after, "ran a, retry { 500 }, a got Lost, 500")]).await;
+    check(PLAIN, &[(after, "ran a, retry { 500 }, a got Lost, 500")]).await;
 }
 
 #[tokio::test(start_paused = true)]

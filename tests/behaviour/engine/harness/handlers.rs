@@ -18,6 +18,11 @@ pub(crate) fn resumable<S: Store>(store: S) -> IdempotencyLayer<S> {
     IdempotencyLayer::new(store).resumable().scope(|_| Some("tenant".into()))
 }
 
+/// Returns a plain layer that has steps, because it reruns. Its lease is as short as that of `new`.
+pub(crate) fn rerunning<S: Store>(store: S) -> IdempotencyLayer<S> {
+    IdempotencyLayer::new(store).scope(|_| Some("tenant".into())).on_abandoned(OnAbandoned::Rerun).lease(30 * SECOND)
+}
+
 pub(crate) fn in_memory() -> IdempotencyLayer<MemoryStore> {
     resumable(MemoryStore::new())
 }

@@ -11,9 +11,11 @@
 //!
 //! # Modes
 //!
-//! `PLAIN`, `RECOMMENDED` and `RESUMABLE` configure the layer, and `RESUMABLE_IN_PLAIN` stacks two layers. No mode
-//! stores a 5xx. For a recovery, add `.with_recover()`, or `.with_recover_from()` and a decision with the name `order`.
-//! `.with_rerun()` lets a retry take over a run that has started no step.
+//! `PLAIN`, `RECOMMENDED` and `RESUMABLE` configure the layer. No mode stores a 5xx. For a recovery, add
+//! `.with_recover()`, or `.with_recover_from()` and a decision with the name `order`.
+//!
+//! A plain layer has steps only with a recovery or with `on_abandoned`. So `PLAIN` and `RECOMMENDED` set
+//! `OnAbandoned::Rerun` unless they have a recovery. `.without_rerun()` leaves that option out.
 //!
 //! # Scripts
 //!
@@ -83,26 +85,24 @@ use super::{database::Database, *};
 /// A script, and the report that it must have.
 pub(crate) type Row<'a> = (&'a str, &'a str);
 
-pub(crate) const PLAIN: Mode = Mode::of(Layers::Plain);
-pub(crate) const RECOMMENDED: Mode = Mode::of(Layers::Recommended);
-pub(crate) const RESUMABLE: Mode = Mode::of(Layers::Resumable);
-pub(crate) const RESUMABLE_IN_PLAIN: Mode = Mode::of(Layers::ResumableInPlain);
+pub(crate) const PLAIN: Mode = Mode::of(SetUp::Plain);
+pub(crate) const RECOMMENDED: Mode = Mode::of(SetUp::Recommended);
+pub(crate) const RESUMABLE: Mode = Mode::of(SetUp::Resumable);
 
 /// The configuration of an instance.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Mode {
-    layers: Layers,
+    set_up: SetUp,
     has_recover: bool,
     has_recover_from: bool,
     reruns: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Layers {
+enum SetUp {
     Plain,
     Recommended,
     Resumable,
-    ResumableInPlain,
 }
 
 /// What the attempts of the key `k` share. A test can change the public fields between attempts.
@@ -147,21 +147,21 @@ fn is_time_paused() -> bool {
 }
 
 impl Mode {
-    const fn of(layers: Layers) -> Self {
-        Self { layers, has_recover: false, has_recover_from: false, reruns: false }
+    const fn of(set_up: SetUp) -> Self {
+        Self { set_up, has_recover: false, has_recover_from: false, reruns: !matches!(set_up, SetUp::Resumable) }
     }
 
-    pub(crate) const fn with_rerun(self) -> Self {
-        Self { reruns: true, ..self }
+    pub(crate) const fn without_rerun(self) -> Self {
+        Self { reruns: false, ..self }
     }
 
     pub(crate) const fn with_recover(self) -> Self {
-        Self { has_recover: true, ..self }
+        Self { has_recover: true, ..self.without_rerun() }
     }
 
     /// The function is for the decision `order`.
     pub(crate) const fn with_recover_from(self) -> Self {
-        Self { has_recover_from: true, ..self }
+        Self { has_recover_from: true, ..self.without_rerun() }
     }
 }
 
@@ -269,15 +269,12 @@ impl Shop {
         };
 
         let handler = work.clone();
-        let mut route = post_boxed(move |attempt| handler(Entry::Handler, attempt));
-        if self.mode.layers == Layers::ResumableInPlain {
-            route = route.route_layer(plain.clone().resumable());
-        }
-        let mut layer = match self.mode.layers {
-            Layers::Plain | Layers::ResumableInPlain => plain
+        let route = post_boxed(move |attempt| handler(Entry::Handler, attempt));
+        let mut layer = match self.mode.set_up {
+            SetUp::Plain => plain
                 .outcome(|head| if head.status.is_server_error() { Outcome::Interrupted } else { Outcome::of(head) }),
-            Layers::Recommended => plain.recommended(),
-            Layers::Resumable => plain.resumable(),
+            SetUp::Recommended => plain.recommended(),
+            SetUp::Resumable => plain.resumable(),
         };
         if self.mode.reruns {
             layer = layer.on_abandoned(OnAbandoned::Rerun).lease(30 * SECOND);

@@ -143,22 +143,13 @@ async fn a_recovery_pays_nobody_twice() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn recommended_work_and_a_tightened_run_keep_their_nested_keys_too() {
-    for is_tightened in [false, true] {
-        let (payroll, store) = (Payroll::new(Shape::InStep), Arc::new(MemoryStore::new()));
-        let outer = IdempotencyLayer::new(store.clone()).scope(|_| Some("tenant".into()));
-        let own = payroll.clone();
-        let routes = Router::new().route("/", post(|attempt| own.run(attempt)));
-        let app = match is_tightened {
-            true => routes.route_layer(resumable(store)).route_layer(outer.clone()),
-            false => routes.route_layer(outer.clone().recommended()),
-        };
-        assert_eq!(request(&app, "/", Some("k")).await, 502);
-        advance(3 * DAY).await;
-        assert_eq!(outer.retract_step(&id("k"), "all").await.unwrap(), Settled::Done);
-        payroll.repair();
-        assert_eq!((request(&app, "/", Some("k")).await, payroll.paid()), (201, [1; 4]));
-    }
+async fn recommended_work_keeps_its_nested_keys_too() {
+    let (payroll, layer) = (Payroll::new(Shape::InStep), rerunning(MemoryStore::new()).recommended());
+    assert_eq!(payroll.send(&layer).await, 502);
+    advance(3 * DAY).await;
+    assert_eq!(layer.retract_step(&id("k"), "all").await.unwrap(), Settled::Done);
+    payroll.repair();
+    assert_eq!((payroll.send(&layer).await, payroll.paid()), (201, [1; 4]));
 }
 
 #[tokio::test(start_paused = true)]

@@ -27,7 +27,6 @@ async fn a_retry_outdates_the_lookup_of_a_key_unless_it_can_have_had_no_side_eff
         (RESUMABLE, ("step hold; once new { fail }", "ran new, 500"), false),
         (RESUMABLE, ("step hold; unpolled_once new; respond 404", "503"), false),
         (RECOMMENDED, replays, false),
-        (RESUMABLE_IN_PLAIN, replays, false),
     ] {
         let shop = check(mode, &[LOST]).await.with_once(Once::new(MemoryStore::new()).resumable());
         let operator = shop.operator().as_of(&shop.record().await);

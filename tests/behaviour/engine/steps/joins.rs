@@ -77,7 +77,7 @@ async fn a_race_of_two_steps_has_the_same_winner_in_each_attempt() {
             loser.await;
             if attempt.is_rerun() { status(winner) } else { status(winner + 300) }
         };
-        let layer = set_up(IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("tenant".into())));
+        let layer = set_up(rerunning(MemoryStore::new()));
         assert_eq!(send(&layer, handler).await, [502, 202]);
     }
 }

@@ -54,7 +54,7 @@ async fn a_step_that_did_not_finish_runs_again_with_the_same_key() {
 
 #[tokio::test]
 async fn a_handler_continues_after_its_steps_even_if_it_said_that_nothing_was_done() {
-    let (layer, gateway) = (IdempotencyLayer::new(fresh_store()), Gateway::default());
+    let (layer, gateway) = (rerunning(fresh_store()), Gateway::default());
     for (attempt, status) in [(1, 503), (2, 503), (3, 201)] {
         let own = gateway.clone();
         let called = call(&layer, "k", move |request| {

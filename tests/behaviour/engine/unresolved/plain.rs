@@ -19,7 +19,7 @@ fn failed<E>(_: E) -> StatusCode {
 }
 
 fn recommended<S: Store>(store: S) -> IdempotencyLayer<S> {
-    IdempotencyLayer::new(store).recommended().scope(|_| Some("tenant".into()))
+    rerunning(store).recommended()
 }
 
 /// Sends one key so many times, and returns the statuses.
