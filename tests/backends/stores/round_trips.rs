@@ -4,7 +4,7 @@ use axum::{Router, body::Body, routing::post};
 use http::{Request, StatusCode};
 use support::{proxy::Proxy, sockets::PATIENCE};
 use tower::ServiceExt;
-use tower_idempotency::{Attempt, IdempotencyLayer, Store};
+use tower_idempotency::{Attempt, IdempotencyLayer, OnAbandoned, Store};
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod sql;
@@ -45,11 +45,12 @@ struct Plain {
 
 async fn plain(proxy: &Proxy, store: impl Store) -> Plain {
     let step = async |attempt: Attempt| attempt.step("charge", async |_| Ok::<_, String>(())).await.unwrap();
+    let layer = patient(IdempotencyLayer::new(store));
     let app = Router::new()
         .route("/", post(async || ()))
         .route("/busy", post(async || StatusCode::TOO_MANY_REQUESTS))
-        .route("/step", post(step))
-        .layer(patient(IdempotencyLayer::new(store)));
+        .layer(layer.clone())
+        .route("/step", post(step).layer(layer.on_abandoned(OnAbandoned::Rerun)));
     send(&app, "/", "done", 200).await;
     Plain {
         first: count(proxy, async |key| send(&app, "/", key, 200).await).await,

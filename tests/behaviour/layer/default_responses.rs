@@ -9,6 +9,11 @@ fn new() -> IdempotencyLayer<Fresh> {
     IdempotencyLayer::new(fresh_store()).store_timeout(PATIENCE)
 }
 
+/// A layer that runs requests at most once has no steps. This option changes no rule for responses.
+fn with_steps() -> IdempotencyLayer<Fresh> {
+    new().on_abandoned(OnAbandoned::Rerun)
+}
+
 #[tokio::test]
 async fn a_401_is_not_stored_so_a_retry_with_a_new_token_runs() {
     for layer in [new(), new().scope(|_| Some("anna".into()))] {
@@ -30,7 +35,7 @@ async fn a_401_or_a_500_after_a_step_is_stored() {
             own.count();
             status(code)
         };
-        assert_eq!((send(&new(), order).await, rows.total()), ([code; 2], 1));
+        assert_eq!((send(&with_steps(), order).await, rows.total()), ([code; 2], 1));
     }
 }
 
@@ -45,12 +50,12 @@ async fn sold_out_is_not_stored_over_the_charge_of_an_earlier_attempt() {
         step(&attempt, "charge", &own).await.unwrap();
         (status(if attempt.is_rerun() { 201 } else { 503 }), "")
     };
-    assert_eq!((send(&new(), order).await, charges.total()), ([503, 503, 201], 1));
+    assert_eq!((send(&with_steps(), order).await, charges.total()), ([503, 503, 201], 1));
 }
 
 #[tokio::test]
 async fn a_step_whose_key_the_gateway_may_have_forgotten_is_not_repeated() {
-    let (layer, charges) = (new().repeat_steps_for(SECOND), Runs::default());
+    let (layer, charges) = (with_steps().repeat_steps_for(SECOND), Runs::default());
     let own = charges.clone();
     let order = async move |attempt: Attempt| {
         let charge = attempt.step("charge", async |_| Err::<(), _>(own.count())).await;

@@ -21,7 +21,8 @@ fn stepping() -> Router {
 
 #[tokio::test]
 async fn equal_requests_without_a_key_each_run_with_their_own_key_for_the_gateway() {
-    let server = serve(stepping().layer(IdempotencyLayer::new(fresh_store()).guard_keyless())).await;
+    let layer = IdempotencyLayer::new(fresh_store()).on_abandoned(OnAbandoned::Rerun);
+    let server = serve(stepping().layer(layer.guard_keyless())).await;
     let (first, second) = (send(&server, None, "").await, send(&server, None, "").await);
     assert_eq!([first.status, second.status], [200, 200]);
     assert_ne!(first.text(), second.text());
@@ -31,7 +32,7 @@ async fn equal_requests_without_a_key_each_run_with_their_own_key_for_the_gatewa
 
 #[tokio::test]
 async fn a_random_key_hides_no_mistake_and_lifts_no_rule() {
-    let layer = IdempotencyLayer::new(MemoryStore::new()).guard_keyless();
+    let layer = IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Rerun).guard_keyless();
     for (app, header, status) in [
         (stepping(), None, 400),
         (stepping(), KEY, 500),

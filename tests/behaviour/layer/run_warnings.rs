@@ -15,10 +15,14 @@ fn events(last: impl Future<Output = Result<&'static str, &'static str>> + Send 
     ([("content-type", "text/event-stream")], axum::body::Body::from_stream(events))
 }
 
+fn plain(store: impl Store) -> IdempotencyLayer<Arc<dyn Store>> {
+    IdempotencyLayer::new(Arc::new(store))
+}
+
 /// Sends one request, and counts the warnings with this code.
-async fn count(code: &str, store: Arc<dyn Store>, handler: MethodRouter) -> usize {
+async fn count(code: &str, layer: IdempotencyLayer<Arc<dyn Store>>, handler: MethodRouter) -> usize {
     let (log, _guard) = Log::start();
-    let layer = IdempotencyLayer::new(store).run_timeout(10 * SECOND).on_outage(OnOutage::Proceed);
+    let layer = layer.run_timeout(10 * SECOND).on_outage(OnOutage::Proceed);
     let request = Request::post("/").header("idempotency-key", "k").body(String::new()).unwrap();
     let response = Router::new().route("/", handler).route_layer(layer.clone()).oneshot(request).await.unwrap();
     let _ = response.into_body().collect().await;
@@ -36,10 +40,12 @@ async fn an_abandoned_run_is_logged_once_whatever_its_client_gets() {
         ("its own response", post(async || (Outcome::Interrupted, ()))),
         ("a broken stream", post(async || events(async { Err("the upstream has closed") }))),
         ("timed-out", post(pending::<()>)),
-        ("not-committed", post(cancels_a_step)),
+        ("a refused step", post(cancels_a_step)),
     ] {
-        assert_eq!(count("run_abandoned", Arc::new(MemoryStore::new()), handler).await, 1, "{name}");
+        assert_eq!(count("run_abandoned", plain(MemoryStore::new()), handler).await, 1, "{name}");
     }
+    let with_steps = plain(MemoryStore::new()).on_abandoned(OnAbandoned::Rerun);
+    assert_eq!(count("run_abandoned", with_steps, post(cancels_a_step)).await, 1, "not-committed");
 }
 
 #[tokio::test(start_paused = true)]
@@ -48,7 +54,7 @@ async fn a_response_that_the_store_lacks_is_logged_once_even_if_it_is_streamed()
         for handler in [post(async || ()), post(async || events(async { Ok("data: 2\n\n") }))] {
             let store = Faulty::new(MemoryStore::new());
             store.fail_next(operation, Fault::BeforeEffect);
-            assert_eq!(count(code, Arc::new(store), handler).await, 1, "{code}");
+            assert_eq!(count(code, plain(store), handler).await, 1, "{code}");
         }
     }
 }
@@ -65,7 +71,7 @@ async fn a_superseded_run_is_logged_once_even_if_it_is_streamed() {
             };
             if is_streamed { events(last).into_response() } else { last.await.into_response() }
         });
-        assert_eq!(count("run_superseded", store, handler).await, 1, "streamed: {is_streamed}");
+        assert_eq!(count("run_superseded", plain(store), handler).await, 1, "streamed: {is_streamed}");
     }
 }
 
@@ -104,7 +110,7 @@ async fn the_warning_about_a_slow_run_says_what_run_timeout_repeats() {
         once.key("jobs", "k").run(hang_after_the_commit).await.unwrap_err();
     }
     assert_eq!(commits.total(), 2);
-    assert_ne!(log.events("run_slow", &["`run_timeout`", "plain mode", "commit"]), [""; 0], "{}", log.text());
+    assert_ne!(log.events("run_slow", &["`run_timeout`", "as after a crash"]), [""; 0], "{}", log.text());
 }
 
 #[tokio::test(start_paused = true)]

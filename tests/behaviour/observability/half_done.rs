@@ -74,7 +74,7 @@ async fn number_and_age() {
     };
     let store = std::sync::Arc::new(MemoryStore::new());
     let layer = || IdempotencyLayer::new(store.clone()).scope(|_| Some("shop".into())).retention(2 * AGE);
-    let app = Router::new().route("/", post(handler)).route_layer(layer());
+    let app = Router::new().route("/", post(handler)).route_layer(layer().on_abandoned(OnAbandoned::Rerun));
     let send = async |key: &str| {
         let request = Request::post("/").header("idempotency-key", key).body(String::new()).unwrap();
         app.clone().oneshot(request).await.unwrap();

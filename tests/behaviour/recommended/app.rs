@@ -4,7 +4,7 @@ pub(super) use std::{sync::Arc, time::Duration};
 
 pub(super) use axum::{Router, response::IntoResponse, routing::post};
 pub(super) use http::StatusCode;
-pub(super) use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Outcome, Store};
+pub(super) use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, OnAbandoned, Outcome, Store};
 
 pub(super) use support::sockets::{Answer, PATIENCE, Runs, eventually};
 
@@ -47,6 +47,11 @@ pub(super) fn in_memory() -> IdempotencyLayer<MemoryStore> {
     recommended(IdempotencyLayer::new(MemoryStore::new()), &Sessions::default())
 }
 
+/// Lets a layer have steps, which one that runs requests at most once refuses.
+pub(super) fn with_steps<S>(layer: IdempotencyLayer<S>) -> IdempotencyLayer<S> {
+    layer.on_abandoned(OnAbandoned::Rerun)
+}
+
 pub(super) fn id(scope: &str, key: &str) -> RecordId {
     RecordId::new(scope.into(), IdempotencyKey::new(key).unwrap())
 }
@@ -80,7 +85,7 @@ pub(super) async fn step(attempt: &Attempt, name: &str, runs: &Runs) {
     attempt.step(name, async |_| Ok::<_, ()>(runs.count())).await.unwrap();
 }
 
-/// A handler whose status is its key. If `has_step` is set, it finishes a step first.
+/// A handler whose status is its key. If `has_step` is set, the layer gets steps, and the handler finishes one.
 pub(super) fn responding(layer: IdempotencyLayer<impl Store>, has_step: bool) -> Router {
     let handler = async move |attempt: Attempt| {
         if has_step {
@@ -88,7 +93,7 @@ pub(super) fn responding(layer: IdempotencyLayer<impl Store>, has_step: bool) ->
         }
         attempt.key().as_str().parse::<StatusCode>().unwrap()
     };
-    Router::new().route("/", post(handler)).route_layer(layer)
+    Router::new().route("/", post(handler)).route_layer(if has_step { with_steps(layer) } else { layer })
 }
 
 /// Sends the request with this status as its key, and says what became of the key.

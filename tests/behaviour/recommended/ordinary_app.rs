@@ -101,7 +101,8 @@ async fn after_a_charge_the_retry_ships_whatever_stopped_the_first_run() {
             }
         });
         let routes = Router::new().route("/", post(handler)).route_layer(CatchPanicLayer::new()).route_layer(timeout);
-        let app = guard(routes, store.clone(), &Sessions::default());
+        let layer = with_steps(recommended(IdempotencyLayer::new(store.clone()), &Sessions::default()));
+        let app = routes.route_layer(layer).with_state(Sessions::default());
         assert_eq!([pay(&app, trouble).await, pay(&app, trouble).await], [(status, false), (201, false)]);
         assert_eq!((charged.total(), shipped.total()), (1, 1), "{trouble}");
     }

@@ -49,7 +49,7 @@ async fn an_outcome_in_the_response_wins() {
             }
             (StatusCode::from_u16(status).unwrap(), outcome)
         };
-        let app = Router::new().route("/", post(handler)).route_layer(in_memory());
+        let app = Router::new().route("/", post(handler)).route_layer(with_steps(in_memory()));
         assert_eq!([pay(&app, "k").await, pay(&app, "k").await], [(status, false), (status, true)]);
     }
 }
@@ -60,7 +60,7 @@ async fn a_step_that_has_failed_counts_as_begun() {
         let is_first = !attempt.is_rerun();
         attempt.step("charge", async |_| if is_first { Err(StatusCode::BAD_GATEWAY) } else { Ok(()) }).await
     };
-    let app = Router::new().route("/", post(handler)).route_layer(in_memory());
+    let app = Router::new().route("/", post(handler)).route_layer(with_steps(in_memory()));
     assert_eq!([pay(&app, "k").await, pay(&app, "k").await], [(502, false), (200, false)]);
 }
 
@@ -77,7 +77,7 @@ async fn an_early_error_of_a_later_attempt_is_not_stored_over_the_steps_of_the_f
             }
             StatusCode::from_u16([500, early, 201][attempt.number() as usize - 1]).unwrap()
         };
-        let app = Router::new().route("/", post(handler)).route_layer(in_memory());
+        let app = Router::new().route("/", post(handler)).route_layer(with_steps(in_memory()));
         for status in [500, sent, 201] {
             assert_eq!(pay(&app, "k").await, (status, false));
         }
@@ -102,7 +102,7 @@ fn after_a_crash_within_the_first_step_an_early_error_is_not_stored() {
         };
         attempt.step("charge", charge).await
     };
-    let app = Router::new().route("/", post(hang)).route_layer(layer());
+    let app = Router::new().route("/", post(hang)).route_layer(with_steps(layer()));
     runtime().block_on(async {
         tokio::select! {
             ended = pay(&app, "500") => panic!("{ended:?}"),

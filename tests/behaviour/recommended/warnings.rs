@@ -36,7 +36,7 @@ async fn an_error_over_the_steps_of_an_earlier_attempt_is_logged() {
         step(&attempt, "charge", &Runs::default()).await;
         if attempt.is_rerun() { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::SERVICE_UNAVAILABLE }
     };
-    let app = Router::new().route("/", post(handler)).route_layer(plain());
+    let app = Router::new().route("/", post(handler)).route_layer(with_steps(plain()));
     for warnings in [0, 1] {
         pay(&app, "k").await;
         assert_eq!(log.events("error_stored_over_steps", &OVER_STEPS).len(), warnings);
@@ -61,7 +61,7 @@ async fn an_error_that_the_handler_has_declared_final_is_not_logged() {
         step(&attempt, "charge", &Runs::default()).await;
         (StatusCode::FORBIDDEN, Outcome::Done)
     };
-    assert_eq!(pay(&Router::new().route("/", post(handler)).route_layer(plain()), "k").await, (403, false));
+    assert_eq!(pay(&Router::new().route("/", post(handler)).route_layer(with_steps(plain())), "k").await, (403, false));
     assert_eq!(
         (log.events("error_stored_over_steps", &OVER_STEPS).len(), log.events("auth_error_stored", &DENIAL).len()),
         (0, 0)

@@ -28,6 +28,11 @@ pub(super) fn layer(store: impl Store) -> AnyLayer {
     IdempotencyLayer::new(store).scope(|_| Some("anna".into())).store_timeout(PATIENCE)
 }
 
+/// Returns a plain layer that has steps, because it does not run requests at most once.
+pub(super) fn with_steps(store: impl Store) -> AnyLayer {
+    layer(store).on_abandoned(OnAbandoned::Rerun)
+}
+
 pub(super) fn id(key: &str) -> RecordId {
     RecordId::new("anna".into(), IdempotencyKey::new(key).unwrap())
 }

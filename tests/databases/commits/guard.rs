@@ -8,7 +8,7 @@ use support::{
     prelude::take_over_id,
     sql::Kind,
 };
-use tower_idempotency::{Attempt, IdempotencyLayer, StepError, TransactionError};
+use tower_idempotency::{Attempt, IdempotencyLayer, OnAbandoned, StepError, TransactionError};
 
 use super::app::{Do, Do::*, Shop, fail, respond, send, sql};
 
@@ -108,7 +108,7 @@ async fn an_ignored_deadlock_commits_nothing() {
 async fn a_step_within_the_transaction_fails_and_nothing_commits_in_any_set_up() {
     for shop in Shop::each().await {
         let plain = IdempotencyLayer::new(Arc::clone(&shop.store)).store_timeout(Duration::from_secs(60));
-        for layer in [shop.layer(), plain] {
+        for layer in [shop.layer(), plain.on_abandoned(OnAbandoned::Rerun)] {
             let own = shop.clone();
             let handler =
                 async move |attempt| respond(own.pool.commit(&attempt, "book", &[Insert("debit"), Item]).await);

@@ -10,7 +10,7 @@ use support::{
     sql::{KINDS, Kind, SqlPool, SqlStore, Stored},
 };
 use tower_idempotency::{
-    Attempt, IdempotencyLayer, Receipt, Scope, Store,
+    Attempt, IdempotencyLayer, OnAbandoned, Receipt, Scope, Store,
     store::{Fenced, Lease, ReceiptStatement, Token},
 };
 
@@ -173,8 +173,10 @@ impl Shop {
     }
 }
 
+/// Returns a plain layer that has commits, because it does not run requests at most once.
 pub(super) fn layer<S: Store>(store: S) -> IdempotencyLayer<S> {
-    IdempotencyLayer::new(store).scope(|_| Some(Scope::new("tenant"))).lease(10 * PATIENCE).store_timeout(PATIENCE)
+    let layer = IdempotencyLayer::new(store).on_abandoned(OnAbandoned::Rerun);
+    layer.scope(|_| Some(Scope::new("tenant"))).lease(10 * PATIENCE).store_timeout(PATIENCE)
 }
 
 /// A correct handler. Its charge has the name of the key.

@@ -6,7 +6,7 @@ use futures_util::future::{join_all, try_join};
 use http::StatusCode;
 use support::calls::kept;
 use tokio::sync::oneshot;
-use tower_idempotency::{OnAbandoned, Once, Receipt, StepError};
+use tower_idempotency::{Once, Receipt, StepError};
 
 use super::app::{Shop, charge, charge_and_fail, send};
 
@@ -59,8 +59,7 @@ async fn a_late_run_does_not_store_its_refusal_over_the_commit_of_another() {
             let declined =
                 attempt.commit_once("charge", async |_| Err::<String, _>(StatusCode::PAYMENT_REQUIRED)).await;
             shop.end_lease("k").await;
-            let rerunning = shop.layer().on_abandoned(OnAbandoned::Rerun);
-            assert_eq!(send(rerunning, "k", |attempt| charge_and_fail(shop, attempt)).await, 503);
+            assert_eq!(send(shop.layer(), "k", |attempt| charge_and_fail(shop, attempt)).await, 503);
             declined
         });
         assert_eq!((late.await, shop.post("k", charge).await), (409, 200));

@@ -76,6 +76,9 @@ impl Till {
         if matches!(case, Case::SlowWithWait | Case::Stored500 | Case::AfterStep(_)) {
             layer = layer.recommended().scope(|_| Some(Scope::new("everyone")));
         }
+        if matches!(case, Case::AfterStep(_)) {
+            layer = layer.resumable();
+        }
         let noted = Arc::clone(&keys);
         let app = ServiceBuilder::new()
             .map_request(move |request: Request<Incoming>| {

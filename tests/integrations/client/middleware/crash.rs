@@ -11,7 +11,7 @@ use support::{
     example::Running,
     sqlite::{Folder, patient},
 };
-use tower_idempotency::SqliteStore;
+use tower_idempotency::{OnAbandoned, SqliteStore};
 
 use super::*;
 
@@ -87,7 +87,7 @@ async fn server() {
         (StatusCode::CREATED, charge)
     };
     let pool = sqlx::SqlitePool::connect_with(SqliteStore::options(file)).await.unwrap();
-    let layer = IdempotencyLayer::new(patient(pool)).lease(Duration::from_secs(2));
+    let layer = IdempotencyLayer::new(patient(pool)).on_abandoned(OnAbandoned::Rerun).lease(Duration::from_secs(2));
     let server = serve(Router::new().route("/", post(pay)).route_layer(layer)).await;
     println!("listening on {}", server.addr);
     std::future::pending::<()>().await;

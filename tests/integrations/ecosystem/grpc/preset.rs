@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use support::root;
-use tower_idempotency::{Attempt, Outcome, Rejection, Scope};
+use tower_idempotency::{Attempt, OnAbandoned, Outcome, Rejection, Scope};
 
 use super::*;
 
@@ -115,7 +115,7 @@ async fn a_code_decides_what_a_retry_gets_in_the_headers_and_in_the_trailers() {
             let (alone, before, after) = tokio::join!(
                 outcome(layer(), place, code, false),
                 outcome(recommended(), place, code, false),
-                outcome(recommended(), place, code, true),
+                outcome(recommended().on_abandoned(OnAbandoned::Rerun), place, code, true),
             );
             let expected = if place == Place::Headers { in_headers } else { in_trailers };
             assert_eq!([alone, before, after], expected, "{code:?} in {place:?}");
