@@ -25,56 +25,57 @@ fn succeeding() -> Router {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resumable_inner_layer_adds_its_rules_only_to_the_methods_and_paths_that_it_guards() {
-    let routes = Router::new().fallback(async |attempt: Attempt| {
-        attempt.step("charge", async |_| Err::<(), _>("timeout")).await.unwrap_err();
-        StatusCode::PAYMENT_REQUIRED
-    });
+async fn a_resumable_inner_layer_rejects_only_the_methods_and_paths_that_it_guards() {
     for (method, path, expected) in [
-        (Method::POST, "/shop.Shop/Pay", 503),
-        (Method::PUT, "/shop.Shop/Pay", 402),
-        (Method::POST, "/grpc.health.v1.Health/Check", 402),
+        (Method::POST, "/shop.Shop/Pay", (500, 0)),
+        (Method::PUT, "/shop.Shop/Pay", (200, 1)),
+        (Method::POST, "/grpc.health.v1.Health/Check", (200, 1)),
     ] {
-        let status = send(routes.clone(), inner().resumable().grpc(), method.clone(), path).await;
-        assert_eq!(status, expected, "{method} {path}");
+        let runs = Runs::default();
+        let counted = runs.clone();
+        let routes = Router::new().fallback(async move || counted.count().to_string());
+        let status = send(routes, inner().resumable().grpc(), method.clone(), path).await;
+        assert_eq!((status, runs.total()), expected, "{method} {path}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_ignored_options_of_an_inner_layer_are_reported_in_every_mode() {
-    for inner in [inner().resumable(), inner().recommended(), inner()] {
-        for (method, expected) in [(Method::PUT, 0), (Method::POST, 1)] {
+    for (inner, status_of_post) in [(inner().resumable(), 500), (inner().recommended(), 200), (inner(), 200)] {
+        for (method, status, expected) in [(Method::PUT, 200, 0), (Method::POST, status_of_post, 1)] {
             let (log, _guard) = Log::start();
-            assert_eq!(send(succeeding(), inner.clone().max_steps(7), method, "/").await, 200);
+            assert_eq!(send(succeeding(), inner.clone().max_steps(7), method, "/").await, status);
             assert_eq!(log.events("inner_options_ignored", &["max_steps"]).len(), expected);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_inner_layer_that_only_adds_its_rules_does_not_authenticate_the_request() {
-    let rejecting = inner().resumable().scope_async(async |_| Err(reply(Response::builder().status(403), "")));
-    assert_eq!(send(succeeding(), rejecting.clone(), Method::POST, "/").await, 200);
-    assert_eq!(send(succeeding(), rejecting.require_key(), Method::POST, "/").await, 403);
+async fn an_inner_layer_that_finds_no_key_does_not_authenticate_the_request() {
+    for (inner, status) in [(inner(), 200), (inner().resumable(), 500)] {
+        let rejecting = inner.scope_async(async |_| Err(reply(Response::builder().status(403), "")));
+        assert_eq!(send(succeeding(), rejecting.clone(), Method::POST, "/").await, status);
+        assert_eq!(send(succeeding(), rejecting.require_key(), Method::POST, "/").await, 403);
+    }
 }
 
 /// Returns the outcome with which each layer has counted a request, from the inside out.
 #[cfg(feature = "full")]
-async fn outcomes(inner: Layer) -> Vec<String> {
+async fn outcomes(inner: Layer, status: u16) -> Vec<String> {
     let (log, _guard) = Log::start();
-    assert_eq!(send(succeeding(), inner, Method::POST, "/").await, 200);
+    assert_eq!(send(succeeding(), inner, Method::POST, "/").await, status);
     let outcome = |line: &String| line.rsplit_once("outcome=\"").unwrap().1.split('"').next().unwrap().to_owned();
     log.events("request_ended", &[]).iter().map(outcome).collect()
 }
 
 #[cfg(feature = "full")]
 #[tokio::test(start_paused = true)]
-async fn an_inner_layer_that_adds_no_rule_does_not_count_the_request() {
-    assert_eq!(outcomes(inner()).await, ["completed"]);
+async fn a_plain_inner_layer_does_not_count_the_request() {
+    assert_eq!(outcomes(inner(), 200).await, ["completed"]);
 }
 
 #[cfg(feature = "full")]
 #[tokio::test(start_paused = true)]
-async fn an_inner_layer_that_only_adds_its_rules_counts_the_request_as_nested() {
-    assert_eq!(outcomes(inner().resumable()).await, ["nested", "completed"]);
+async fn a_resumable_inner_layer_counts_its_rejection_as_nested_and_the_outer_layer_releases_the_key() {
+    assert_eq!(outcomes(inner().resumable(), 500).await, ["nested", "released"]);
 }
