@@ -8,6 +8,7 @@ mod request;
 mod commits {
     mod app;
 
+    mod at_most_once;
     mod differences;
     mod endings;
     #[cfg(feature = "sqlite")]

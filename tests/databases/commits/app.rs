@@ -9,7 +9,7 @@ use http::{Extensions, StatusCode};
 use sqlx::{AssertSqlSafe, Connection, raw_sql};
 use support::{
     calls::id,
-    sockets::PATIENCE,
+    sockets::{PATIENCE, Runs},
     sql::{KINDS, Kind, SqlPool, SqlStore},
 };
 use tower_idempotency::{Attempt, IdempotencyLayer, KeyStatus, StepError, Store};
@@ -25,6 +25,8 @@ pub(super) enum Do {
     /// Inserts a row with this name.
     Insert(&'static str),
     Sql(String),
+    /// Counts that the closure has run, which a rollback does not undo.
+    Count(Runs),
     /// Runs these parts in a nested transaction of sqlx.
     Nested(Vec<Do>),
     /// Runs these parts up to their first error, which is ignored.
@@ -71,6 +73,7 @@ macro_rules! driver {
                                     .await?;
                             }
                             Do::Sql(text) => _ = raw_sql(AssertSqlSafe(text.clone())).execute(&mut *tx).await?,
+                            Do::Count(runs) => _ = runs.count(),
                             Do::Nested(parts) => {
                                 let mut nested = tx.begin().await?;
                                 run(&mut nested, attempt, parts).await?.unwrap();
