@@ -53,23 +53,23 @@ fn template() -> StatusCode {
 }
 
 #[tokio::test]
-async fn after_a_panic_an_error_or_a_timeout_a_retry_gets_a_final_outcome_unknown() {
+async fn outcome_unknown_is_final_after_a_panic_and_has_retry_after_following_an_error_or_a_timeout() {
     let layer = new(&fresh_store());
     assert_eq!(order(&app(&layer, async |_| template())).await.status, 500);
     assert_eq!(blocked(&layer).await, FINAL);
 
     let layer = new(&fresh_store());
     interrupt(&layer, "k").await;
-    assert_eq!(blocked(&layer).await, FINAL);
+    assert_eq!(blocked(&layer).await, IN_DOUBT);
 
     let layer = new(&fresh_store());
     let hasty = layer.clone().run_timeout(Duration::from_millis(20));
     assert_eq!(order(&app(&hasty, |_| pending::<()>())).await.problem(), "timed-out");
-    assert_eq!(blocked(&layer).await, FINAL);
+    assert_eq!(blocked(&layer).await, IN_DOUBT);
 }
 
 #[tokio::test]
-async fn after_a_broken_body_a_retry_gets_a_final_outcome_unknown() {
+async fn after_a_broken_body_a_retry_gets_outcome_unknown_with_retry_after() {
     for kind in ["text/plain", "text/event-stream"] {
         let layer = new(&fresh_store());
         let broken = app(&layer, async move |_| {
@@ -79,7 +79,7 @@ async fn after_a_broken_body_a_retry_gets_a_final_outcome_unknown() {
         let request = Request::post("/pay").header("idempotency-key", "k").body("{}".to_owned()).unwrap();
         broken.oneshot(request).await.unwrap().collect().await.unwrap_err();
         assert_eq!(layer.drain(PATIENCE).await, 0);
-        assert_eq!(blocked(&layer).await, FINAL, "{kind}");
+        assert_eq!(blocked(&layer).await, IN_DOUBT, "{kind}");
     }
 }
 
@@ -147,9 +147,10 @@ async fn an_interruption_or_an_operator_allows_only_the_next_run() {
 }
 
 #[tokio::test]
-async fn after_a_panic_a_step_allows_a_rerun_and_a_decision_does_not() {
+async fn in_a_layer_with_a_recovery_a_step_allows_a_rerun_after_a_panic_and_a_decision_does_not() {
     for has_step in [true, false] {
-        let (layer, charges) = (new(&fresh_store()), Runs::default());
+        let layer = new(&fresh_store()).recover("orders", async |_| Ok(Response::default()));
+        let charges = Runs::default();
         let own = charges.clone();
         let app = app(&layer, async move |attempt| {
             attempt.decide("order", async || Ok::<_, ()>(1)).await.unwrap();
@@ -168,8 +169,8 @@ async fn after_a_panic_a_step_allows_a_rerun_and_a_decision_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_crash_a_step_or_a_commit_allows_a_rerun_and_a_decision_does_not() {
-    for mode in [PLAIN, RECOMMENDED] {
+async fn in_a_layer_with_a_recovery_a_step_or_a_commit_allows_a_rerun_after_a_crash_and_a_decision_does_not() {
+    for mode in [PLAIN.with_recover(), RECOMMENDED.with_recover()] {
         check(mode, &[("step a; crash", "ran a, 500"), ("step a", "201")]).await;
         check(mode, &[("step a { crash }", "ran a, 500"), ("step a", "ran a, 201")]).await;
         check(mode, &[("commit a; crash", "ran a, committed a, 500"), ("commit a", "201")]).await;
@@ -177,6 +178,32 @@ async fn after_a_crash_a_step_or_a_commit_allows_a_rerun_and_a_decision_does_not
         check(mode, &[("decide a; sleep 60s; crash", "ran a, 500"), ("decide a", "409")]).await;
         let interrupted = ("decide a; respond 502 Interrupted", "ran a, 502");
         check(mode, &[interrupted, ("crash", "500"), ("decide a", "409")]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_a_layer_without_steps_a_decision_allows_no_rerun_after_a_crash() {
+    for is_second_attempt in [false, true] {
+        let store = Arc::new(MemoryStore::new());
+        let decide = async |attempt: Attempt| attempt.decide("order", async || Ok::<_, ()>(1)).await.unwrap();
+        if is_second_attempt {
+            let interrupted = app(&new(&store), async move |attempt| {
+                decide(attempt).await;
+                (Outcome::Interrupted, StatusCode::BAD_GATEWAY)
+            });
+            assert_eq!(order(&interrupted).await.status, 502);
+        }
+        crash(&store, |link, charges| {
+            order(&app(&new(&link).lease(3 * SECOND), async move |attempt| {
+                decide(attempt).await;
+                // The lease is renewed in this time.
+                sleep(5 * SECOND).await;
+                charges.charge().await
+            }))
+        })
+        .await;
+        end_lease(&*store, "k").await;
+        assert_eq!(blocked(&new(&store)).await, IN_DOUBT, "second attempt: {is_second_attempt}");
     }
 }
 
