@@ -40,9 +40,11 @@ async fn a_resumable_inner_layer_rejects_only_the_methods_and_paths_that_it_guar
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_ignored_options_of_an_inner_layer_are_reported_in_every_mode() {
+async fn the_ignored_options_of_an_inner_layer_are_reported_unless_it_rejects_the_request() {
     for (inner, status_of_post) in [(inner().resumable(), 500), (inner().recommended(), 200), (inner(), 200)] {
-        for (method, status, expected) in [(Method::PUT, 200, 0), (Method::POST, status_of_post, 1)] {
+        for (method, status, expected) in
+            [(Method::PUT, 200, 0), (Method::POST, status_of_post, usize::from(status_of_post == 200))]
+        {
             let (log, _guard) = Log::start();
             assert_eq!(send(succeeding(), inner.clone().max_steps(7), method, "/").await, status);
             assert_eq!(log.events("inner_options_ignored", &["max_steps"]).len(), expected);
