@@ -124,7 +124,8 @@ async fn a_body_that_fails_panics_or_is_short_blocks_the_retry() {
     for number in 1..=3 {
         let server = guarded(&layer(), move || async move { broken_body(number) });
         server.pay().await;
-        server.pay().await.assert_blocked();
+        let retry = server.pay().await;
+        if number == 2 { retry.assert_blocked() } else { retry.assert_in_doubt() }
     }
 }
 
@@ -220,7 +221,7 @@ async fn a_stream_that_ends_before_its_content_length_looks_broken_and_is_not_st
         let lacks_bytes = broken.values("content-length") == ["40"];
         let lacks_last_chunk = broken.values("transfer-encoding") == ["chunked"] && !broken.body.ends_with("0\r\n\r\n");
         assert!(broken.status == 0 || lacks_bytes || lacks_last_chunk, "{broken:?}");
-        server.pay().await.assert_blocked();
+        server.pay().await.assert_in_doubt();
     }
 }
 

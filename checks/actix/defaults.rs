@@ -36,7 +36,7 @@ async fn after_its_run_timeout_a_request_does_not_run_again() {
     let server = guarded(&layer().run_timeout(Duration::from_millis(20)), gated);
     assert_eq!(server.pay().await.status, 503);
     server.gate.open();
-    server.pay().await.assert_blocked();
+    server.pay().await.assert_in_doubt();
 }
 
 #[actix_web::test]

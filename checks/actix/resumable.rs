@@ -1,7 +1,7 @@
 //! Resumable handlers whose errors and futures are not `Send`.
 
 use actix_web::error::{ErrorInternalServerError, ErrorPaymentRequired};
-use tower_idempotency::{IdempotencyKey, KeyStatus, store::RecordId};
+use tower_idempotency::{IdempotencyKey, KeyStatus, StepError, store::RecordId};
 
 use crate::support::*;
 
@@ -40,18 +40,32 @@ async fn an_error_after_a_charge_is_final_neither_in_the_handler_nor_in_the_reco
 }
 
 #[actix_web::test]
-async fn a_resumable_layer_within_a_plain_one_finishes_its_work_with_or_without_a_key_of_its_own() {
+async fn a_resumable_layer_within_a_plain_one_rejects_its_requests_with_or_without_a_key_of_its_own() {
     for has_key in [true, false] {
         let outer = layer().scope(|_| Some("shop".into()));
         let inner = outer.clone().resumable();
         let inner = if has_key { inner } else { inner.key_headers(["etag".parse().unwrap()]).scope(|_| None) };
         let server = serve(move |app| {
-            let buy = web::resource("/{path:.*}").to(|attempt| fulfil(attempt, 1999));
+            let buy = web::resource("/{path:.*}").to(async |gate: Data<Gate>| gate.count().to_string());
             app.service(buy.wrap(inner.clone()).wrap(outer.clone()));
         });
-        for expected in [503, 503, 201] {
-            assert_eq!(server.pay().await.status, expected);
+        for response in [server.pay().await, server.pay().await] {
+            assert_eq!((response.status, response.replayed()), (500, None));
+            assert!(response.body.contains("problem:unguarded"), "{response:?}");
         }
-        assert_eq!(server.pay().await.replayed(), Some("1999 cents in attempt 3"));
+        assert_eq!(server.gate.count(), 1, "no handler has counted before");
     }
+}
+
+#[actix_web::test]
+async fn a_plain_layer_refuses_a_step_and_no_retry_runs_its_handler() {
+    let server = guarded(&layer(), async |attempt: Attempt, gate: Data<Gate>| {
+        gate.count();
+        let charge = attempt.step("charge", async |_| io::Result::Ok(gate.count())).await;
+        assert!(matches!(charge, Err(StepError::Changed(_))), "{charge:?}");
+        HttpResponse::ServiceUnavailable().finish()
+    });
+    assert_eq!(server.pay().await.status, 503);
+    server.pay().await.assert_blocked();
+    assert_eq!(server.gate.count(), 2, "the handler has counted once, and its step never");
 }

@@ -246,6 +246,13 @@ impl Response {
         assert!(self.status == 409 && self.body.contains("outcome-unknown"), "{self:?}");
         assert!(self.values("retry-after").is_empty(), "{self:?}");
     }
+
+    /// Checks for the same rejection while it is retryable, because a call of the first run may still take effect.
+    #[track_caller]
+    pub fn assert_in_doubt(&self) {
+        assert!(self.status == 409 && self.body.contains("outcome-unknown"), "{self:?}");
+        assert!(!self.values("retry-after").is_empty(), "{self:?}");
+    }
 }
 
 /// Creates a database with a table of charges, in a new folder.

@@ -16,7 +16,7 @@ async fn workers_that_block_or_stop_cost_the_others_no_request() {
     let database = Database::new().await;
     let store = PostgresStore::new(database.pool.clone()).statement_time(2 * PATIENCE);
     store.migrate().await.unwrap();
-    let layer = recommended(store);
+    let layer = recommended(store).on_abandoned(OnAbandoned::Rerun);
     let handler = async |attempt: Attempt, gate: Data<Gate>, body: String| {
         attempt.step("reserve", async |_| io::Result::Ok(())).await?;
         if body == "block" {

@@ -27,6 +27,7 @@ use crate::payments::*;
 const PANICS: u64 = 500;
 
 const BLOCKED: (Code, Option<&str>) = (Code::FailedPrecondition, Some("outcome-unknown"));
+const IN_DOUBT: (Code, Option<&str>) = (Code::Unavailable, Some("outcome-unknown"));
 
 struct Plain(Gateway);
 
@@ -72,7 +73,7 @@ async fn after_a_broken_reply_the_retry_is_blocked() {
     });
     let mut client = client(routes(&gateway).layer(breaks), preset(MemoryStore::new())).await;
     client.charge(request("anna", 7)).await.unwrap_err();
-    assert_eq!(rejection(&client.charge(request("anna", 7)).await.unwrap_err()), BLOCKED);
+    assert_eq!(rejection(&client.charge(request("anna", 7)).await.unwrap_err()), IN_DOUBT);
     assert_eq!(gateway.charges(), 1);
 }
 
@@ -89,7 +90,7 @@ async fn after_a_crash_a_tonic_client_gets_unavailable_and_later_failed_precondi
     gateway.has_charged().await;
     link.fail_all(Operation::Renew, Fault::BeforeEffect);
 
-    for expected in [(Code::Unavailable, Some("outcome-unknown")), BLOCKED] {
+    for expected in [IN_DOUBT, BLOCKED] {
         let retries = async {
             while rejection(&other.charge(request("anna", 7)).await.unwrap_err()) != expected {
                 sleep(Duration::from_millis(50)).await;

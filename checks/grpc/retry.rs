@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::{task::JoinHandle, time::timeout};
 use tonic::{Code, Response, Status, service::Routes};
-use tower_idempotency::{IdempotencyLayer, MemoryStore};
+use tower_idempotency::{IdempotencyLayer, MemoryStore, OnAbandoned, Outcome};
 
 use crate::{
     payments::*,
@@ -76,7 +76,7 @@ async fn the_loop_does_not_repeat_a_final_error() {
 async fn the_loop_ends_with_the_first_replay_of_a_stored_error() {
     let gateway = Gateway::default();
     gateway.fail_after_charge(Failure::Status(Code::Internal));
-    let network = open(layer().outcome(|_| tower_idempotency::Outcome::Done), &gateway).await;
+    let network = open(layer().on_abandoned(OnAbandoned::Rerun).outcome(|_| Outcome::Done), &gateway).await;
     let stored = start(&network, 7).await.unwrap().unwrap_err();
     assert!(stored.code() == Code::Internal && is_replay(stored.metadata()), "{stored:?}");
 }

@@ -19,7 +19,7 @@ use tokio::{
 };
 use tower::{BoxError, ServiceExt};
 use tower_idempotency::{
-    Attempt, IdempotencyLayer, MemoryStore, Once, Outcome,
+    Attempt, IdempotencyLayer, MemoryStore, OnAbandoned, Once, Outcome,
     testing::crash::{self, Trial},
 };
 
@@ -66,7 +66,8 @@ async fn each_key_charges_as_the_table_says() {
                     };
                     attempt.step("charge", charge).await
                 };
-                let mut layer = IdempotencyLayer::new(if is_durable { durable.clone() } else { Arc::default() });
+                let store = if is_durable { durable.clone() } else { Arc::default() };
+                let mut layer = IdempotencyLayer::new(store).on_abandoned(OnAbandoned::Rerun);
                 if let Some(scope) = scope {
                     layer = layer.scope(move |_| Some(scope.into()));
                 }
@@ -165,10 +166,11 @@ fn a_list_beyond_the_limit_of_steps_finishes_with_a_key_for_each_item() {
 
 #[tokio::test]
 async fn a_catch_all_500_between_two_steps_is_final_unless_server_errors_interrupt() {
-    let advised = IdempotencyLayer::new(MemoryStore::new()).outcome(|response| {
+    let rerunning = || IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Rerun);
+    let advised = rerunning().outcome(|response| {
         if response.status.is_server_error() { Outcome::Interrupted } else { Outcome::of(response) }
     });
-    for (layer, retry, charges) in [(IdempotencyLayer::new(MemoryStore::new()), 500, 1), (advised, 201, 2)] {
+    for (layer, retry, charges) in [(rerunning(), 500, 1), (advised, 201, 2)] {
         let gateway = Gateway::default();
         let own = gateway.clone();
         let handler = post(async move |attempt: Attempt| {

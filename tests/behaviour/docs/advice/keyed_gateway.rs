@@ -67,7 +67,11 @@ impl Shop {
 
 /// Sends the client's request to a new process.
 async fn pay(store: Arc<MemoryStore>, shop: Shop) -> Response {
-    let layer = IdempotencyLayer::new(store).lease(Duration::from_millis(100));
+    let layer = IdempotencyLayer::new(store)
+        .resumable()
+        .scope(|_| Some("anna".into()))
+        .wait(Duration::from_millis(1))
+        .lease(Duration::from_millis(100));
     let app = Router::new().route("/charges", post(create_charge)).route_layer(layer).with_state(shop);
     let request = Request::post("/charges").header("Idempotency-Key", "order-7001").body(Body::from("100 EUR"));
     app.oneshot(request.unwrap()).await.unwrap()

@@ -12,7 +12,7 @@ use axum::{
     routing::post,
 };
 use tower::ServiceExt;
-use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Outcome};
+use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, OnAbandoned, Outcome};
 
 use super::new_store::during_migration;
 
@@ -27,6 +27,7 @@ async fn a_first_scope_forgets_neither_a_response_nor_a_finished_step() {
     };
     let routes = Router::new().route("/charges", post(pay));
     let old = IdempotencyLayer::new(Arc::clone(&store))
+        .on_abandoned(OnAbandoned::Rerun)
         .outcome(|response| if response.status.is_server_error() { Outcome::Interrupted } else { Outcome::Done });
     let new = IdempotencyLayer::new(store).recommended().scope_from((), |Extension::<u64>(user)| user);
     let before = routes.clone().route_layer(old.clone());
