@@ -1,7 +1,7 @@
 //! Keys that stand for a missing value, such as `undefined`, which different operations would share.
 
 use tower_idempotency::{
-    KeyError, KeySource, KeySyntax, Once, OnceError, Profile, Rejection, Settled,
+    IdempotencyKey, KeyError, KeySource, KeySyntax, Once, OnceError, Profile, Rejection, Settled,
     store::{Claim, Lease, Token},
 };
 
