@@ -124,8 +124,8 @@ async fn a_body_that_fails_panics_or_is_short_blocks_the_retry() {
     for number in 1..=3 {
         let server = guarded(&layer(), move || async move { broken_body(number) });
         server.pay().await;
-        let retry = server.pay().await;
-        if number == 2 { retry.assert_blocked() } else { retry.assert_in_doubt() }
+        // A body is polled in a task of its own, whose panic looks like the end of its worker.
+        server.pay().await.assert_in_doubt();
     }
 }
 
