@@ -34,60 +34,48 @@ struct Accepted {
 enum Change {
     /// `trigger` is a part of the event with which the feature takes effect. Both transcripts have to agree until then.
     Behaviour { feature: &'static str, trigger: &'static str },
-    /// The new build logs `code` when the feature takes effect. Both transcripts have to agree until then.
+    /// The new build logs `code` when the feature takes effect. Both transcripts have to agree until that moment, and
+    /// differ in it.
     Logged { feature: &'static str, code: &'static str },
+    /// Single events change, and nothing else. Each contains `shows` in the new build.
+    Events { feature: &'static str, shows: &'static str },
     /// The log gains this event code, in scenarios whose description has each of these parts.
     NewCode { code: &'static str, parts: &'static [&'static str] },
     /// The same for a code that the log loses.
     LostCode { code: &'static str, parts: &'static [&'static str] },
     /// A feature makes a warning repeat, or no longer repeat, so the log gains or loses `warnings_left_out`.
     Repeats { feature: &'static str },
-    /// A feature needs more store calls, or more records, in scenarios whose description has each of these parts.
-    Cost { feature: &'static str, parts: &'static [&'static str], aspect: Aspect },
+    /// A feature needs more store calls, or more records, in scenarios in which the new build logs `code`.
+    Cost { feature: &'static str, code: &'static str, aspect: Aspect },
 }
 
-const BARE: &str = "has_bare_layer: true";
-const WEBHOOK: &str = "front: Webhook";
 const DEFAULT_POLICY: &str = "default policy";
+const BREAKS_OFF: &str = "run that breaks off";
+const LATE_LOOK: &str = "late look for a failed claim";
 
-/// `differential/upgrade.rs` gives 0.1.16 the other new defaults as options.
+const TIMEOUT_ENTRY: &str = "`outcome-unknown` has `Retry-After` for two minutes";
+const CLAIM_ENTRY: &str = "nine releases instead of four";
+const NESTED_ENTRY: &str = "no longer keeps a later result for a year";
+
 const ACCEPTED: &[Accepted] = &[
-    since_0_1_16(Change::Logged { feature: DEFAULT_POLICY, code: "retry_blocked" }, "`outcome-unknown`"),
-    // Such a retry does not take over the record before it has read the receipts.
-    since_0_1_16(Change::Behaviour { feature: DEFAULT_POLICY, trigger: "store-unavailable" }, "`outcome-unknown`"),
-    // The mark that allows a rerun is written again, together with the run's decisions.
-    since_0_1_16(
-        Change::Behaviour { feature: DEFAULT_POLICY, trigger: "the write that ends a lease meets the outage" },
-        "`outcome-unknown`",
+    since_0_2_0(Change::Logged { feature: DEFAULT_POLICY, code: "step_in_plain_layer" }, "`step_in_plain_layer`"),
+    since_0_2_0(Change::Logged { feature: "stacked layers", code: "layers_stacked" }, "`layers_stacked`"),
+    since_0_2_0(Change::Events { feature: BREAKS_OFF, shows: "\"retry-after: 6\"" }, TIMEOUT_ENTRY),
+    since_0_2_0(Change::Events { feature: BREAKS_OFF, shows: "\"grpc-retry-pushback-ms: 6000\"" }, TIMEOUT_ENTRY),
+    since_0_2_0(Change::Cost { feature: LATE_LOOK, code: "store_call_failed", aspect: Aspect::MoreCalls }, CLAIM_ENTRY),
+    // The later looks of a process that has crashed time out.
+    since_0_2_0(Change::Repeats { feature: LATE_LOOK }, CLAIM_ENTRY),
+    since_0_2_0(Change::Events { feature: DEFAULT_POLICY, shows: "in \"jobs\" is abandoned" }, NESTED_ENTRY),
+    // Such a key is no longer marked as nested, so the scan does not wait for the request to finish its steps.
+    since_0_2_0(
+        Change::NewCode { code: "key_stuck", parts: &["has_default_policy: true", "is_resumable: true"] },
+        NESTED_ENTRY,
     ),
-    // The record of a failed claim would block its key, so its release is repeated for longer than a lease.
-    since_0_1_16(
-        Change::Cost { feature: DEFAULT_POLICY, parts: &["Outage("], aspect: Aspect::MoreCalls },
-        "`outcome-unknown`",
-    ),
-    since_0_1_16(
-        Change::NewCode { code: "inner_options_ignored", parts: &["stack: Some", "has_default_policy: true"] },
-        "`outcome-unknown`",
-    ),
-    since_0_1_16(Change::Behaviour { feature: "401 without corrections", trigger: "does not know its caller" }, "401"),
-    since_0_1_16(Change::Logged { feature: "retry after hours", code: "step_too_old" }, "`repeat_steps_for`"),
-    since_0_1_16(Change::NewCode { code: "run_abandoned", parts: &[BARE, "status: Some(503)"] }, "503"),
-    // Each rerun reads the earlier steps before its work, as under `recommended`.
-    since_0_1_16(
-        Change::Cost { feature: "failure of a plain nested run", parts: &[], aspect: Aspect::MoreCalls },
-        "`recommended`",
-    ),
-    since_0_1_16(Change::NewCode { code: "cookie_not_replayed", parts: &[BARE, "set-cookie"] }, "warning"),
-    since_0_1_16(Change::NewCode { code: "duplicate_rejected", parts: &[BARE] }, "warning"),
-    since_0_1_16(Change::NewCode { code: "key_missing", parts: &[BARE, "key: None"] }, "warning"),
-    since_0_1_16(Change::NewCode { code: "only_status_stored", parts: &[BARE] }, "warning"),
-    since_0_1_16(Change::NewCode { code: "server_error_stored", parts: &[BARE] }, "warning"),
-    since_0_1_16(Change::NewCode { code: "webhook_id_reused", parts: &[WEBHOOK] }, "`webhook_id_reused`"),
-    since_0_1_16(Change::LostCode { code: "key_missing", parts: &[WEBHOOK] }, "webhook"),
+    since_0_2_0(Change::Cost { feature: DEFAULT_POLICY, code: "key_stuck", aspect: Aspect::MoreCalls }, NESTED_ENTRY),
 ];
 
-const fn since_0_1_16(change: Change, changelog: &'static str) -> Accepted {
-    Accepted { release: "0.1.16", change, changelog }
+const fn since_0_2_0(change: Change, changelog: &'static str) -> Accepted {
+    Accepted { release: "0.2.0", change, changelog }
 }
 
 /// In what a scenario differs.
@@ -197,7 +185,12 @@ impl Accepted {
                 difference.common_events().iter().any(|event| event.contains(trigger)) && depends_on(feature)
             }
             (Change::Logged { feature, code }, Aspect::Behaviour) => {
-                logged.get(*code).is_some_and(|time| *time <= difference.time()) && depends_on(feature)
+                logged.get(*code).is_some_and(|time| *time == difference.time()) && depends_on(feature)
+            }
+            (Change::Events { feature, shows }, Aspect::Behaviour) => {
+                let [old, new] = [&difference.old.events, &difference.new.events];
+                let is_meant = |(old, new): (&String, &String)| old == new || new.contains(shows);
+                old.len() == new.len() && old.iter().zip(new).all(is_meant) && depends_on(feature)
             }
             (Change::NewCode { code, parts }, Aspect::Code(actual)) => {
                 code == actual && logged.contains_key(actual) && has(parts)
@@ -206,7 +199,9 @@ impl Accepted {
                 code == actual && !logged.contains_key(actual) && has(parts)
             }
             (Change::Repeats { feature }, Aspect::Code(code)) => code == LEFT_OUT && depends_on(feature),
-            (Change::Cost { feature, parts, aspect }, actual) => aspect == actual && has(parts) && depends_on(feature),
+            (Change::Cost { feature, code, aspect }, actual) => {
+                aspect == actual && logged.contains_key(*code) && depends_on(feature)
+            }
             _ => false,
         }
     }

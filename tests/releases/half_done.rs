@@ -162,7 +162,7 @@ async fn kill(shop: Instance, cases: &[Case]) -> Keys {
         let key = if case.0.ends_with("-panic") {
             report(&order(case).first(&shop).await)
         } else {
-            order(case).leave_running(&shop, &[("x-note", "first"), ("x-ending", case.0)]).await
+            order(case).leave_running(&shop)
         };
         keys.insert(order(case).key(), key);
     }

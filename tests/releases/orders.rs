@@ -105,7 +105,21 @@ impl Order {
     }
 
     pub(super) fn first(&self, shop: &Instance) -> impl Future<Output = Answer> + use<> {
-        self.send(shop, 1999, &[("x-note", "first"), ("x-ending", self.ending)])
+        self.send(
+            shop,
+            1999,
+            &[("x-note", "first"), ("x-ending", self.ending), ("x-options", &self.first_options(shop))],
+        )
+    }
+
+    /// Returns the options of the first attempt. Today's plain layer starts steps only if it has declared reruns, but
+    /// the retries still have to finish them without that option.
+    fn first_options(&self, shop: &Instance) -> String {
+        let has_any = |words: &[&str]| words.iter().any(|word| self.options.contains(word));
+        let calls_steps = has_any(&["steps", "items"]) || self.ending == "rolled-back";
+        let has_steps = has_any(&["once", "resumable", "recover", "recharging", "finishing", "webhook", "agentic"]);
+        let needs_reruns = shop.is_todays_shop && calls_steps && !has_steps && self.ending != "before-any-step";
+        format!("{}{}", self.options, if needs_reruns { " rerun" } else { "" })
     }
 
     /// Sends the order again, with these headers replaced. An empty value removes a header.
@@ -113,12 +127,14 @@ impl Order {
         self.send(shop, 1999, headers).await
     }
 
-    /// Sends the order to a handler that hangs, and returns its report. The run continues without its client.
-    pub(super) async fn leave_running(&self, shop: &Instance, headers: &[(&'static str, &str)]) -> String {
-        let client = tokio::spawn(self.send(shop, 1999, headers));
-        let line = shop.running.next_line().unwrap();
-        client.abort();
-        line.strip_prefix("running: ").unwrap().to_owned()
+    /// Sends the order for the first time, to a handler that hangs, and returns its report.
+    pub(super) fn leave_running(&self, shop: &Instance) -> String {
+        leave(self.first(shop), shop)
+    }
+
+    /// The same for a retry.
+    pub(super) fn leave_retry_running(&self, shop: &Instance) -> String {
+        leave(self.send(shop, 1999, &[("x-ending", "running")]), shop)
     }
 
     fn send(
@@ -168,12 +184,20 @@ impl Order {
     }
 }
 
+/// Waits until the handler of a request hangs, and returns its report. The run continues without its client.
+fn leave(request: impl Future<Output = Answer> + Send + 'static, shop: &Instance) -> String {
+    let client = tokio::spawn(request);
+    let line = shop.running.next_line().unwrap();
+    client.abort();
+    line.strip_prefix("running: ").unwrap().to_owned()
+}
+
 /// Sends each order of a release for the first time.
 pub(super) async fn place_all(release: &str, shop: &Instance) -> Responses {
     let mut responses = Responses::new();
     for order in Order::all(release) {
         match order.ending {
-            "running" => drop(order.leave_running(shop, &[("x-note", "first"), ("x-ending", "running")]).await),
+            "running" => drop(order.leave_running(shop)),
             "too-large" => assert_eq!(order.first(shop).await.status, 201),
             "asks-for-rerun" => assert_eq!(order.first(shop).await.status, 502),
             "erased" => {
@@ -209,10 +233,8 @@ pub(super) async fn retry_all(release: &str, first: &Responses, shop: &Instance,
 
         let mut options = order.options.clone();
         if order.is_blocked(release) {
-            if shop.is_todays_shop {
-                // Without a mark, nothing says that the run has ended.
-                assert_blocked(order.retry(shop, &[]).await, !is_since(release, "0.2.0"), &key);
-            }
+            // Without a mark, nothing says that the run has ended.
+            assert_blocked(order.retry(shop, &[]).await, !is_since(release, "0.2.0"), &key);
             options += " rerun";
         }
         let retry = order.retry(shop, &[("x-options", &options)]).await;

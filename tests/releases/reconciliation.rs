@@ -7,7 +7,7 @@ use support::calls::until;
 use super::{
     dumps::{Database, STORES},
     orders::{Order, report},
-    program::{Instance, SHOP, add_golden, read_golden, released, releases_after, to_dump},
+    program::{Instance, SHOP, add_golden, is_since, read_golden, released, releases_after, to_dump},
 };
 
 /// The options of a payout whose charge fails, what happens next, and the start of its listing afterwards.
@@ -27,6 +27,7 @@ const STUCK: [Case; 4] = [
 const RETRACTED: Case =
     ("refuse scoped payout-retracted", "retract-step", "attempt 2, forever, flags [e], lookup valid, dated");
 const NESTED: Case = ("scoped payout-nested", "", "attempt 1, 100 years, flags [], lookup valid");
+/// A resumable layer inside a plain one has started steps only up to 0.2.0.
 const STACKED: Case = ("scoped payout-stacked", "", "attempt 1, 100 years, flags [k], lookup valid");
 
 /// Directs an operation to the nested key.
@@ -44,6 +45,27 @@ async fn stuck_keys_attempt_ids_and_nested_results_of_0_1_6_and_later_keep_their
             let golden = |extension| read_golden(release, &format!("payouts-{store}.{extension}"));
             let lookups = serde_json::from_str(&golden("json")).unwrap();
             assert_understood(&Database::load(store, &golden("dump")).await, &lookups).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_inner_layer_alone_finishes_a_stacked_record_of_0_1_6_to_0_2_0() {
+    for store in STORES {
+        for release in releases_after("0.1.5").into_iter().filter(|release| is_since("0.2.0", release)) {
+            let golden = |extension| read_golden(release, &format!("payouts-{store}.{extension}"));
+            let database = Database::load(store, &golden("dump")).await;
+            let shop = Instance::start(SHOP, &[&database.url()]);
+            let listed = list(&shop, STACKED, &serde_json::from_str(&golden("json")).unwrap()).await;
+            assert!(listed.starts_with(STACKED.2), "{release}: {listed}");
+
+            // The plain outer layer stores neither of these errors over the unresolved step.
+            let order = order(STACKED);
+            assert_eq!(order.retry(&shop, &[("x-ending", "forbidden")]).await.status, 503, "{release}");
+            assert_eq!(order.retry(&shop, &[]).await.problem(), "unguarded", "{release}");
+
+            let retry = order.retry(&shop, &[("x-options", "scoped payout-stacked alone unsearched")]).await;
+            assert_eq!(report(&retry), "payout first, charge retry", "{release}");
         }
     }
 }
@@ -145,9 +167,6 @@ async fn assert_understood(database: &Database, lookups: &Lookups) {
     assert_eq!(operate(&shop, NESTED, "is-nested", &MAIL).await, "true");
     assert_eq!(operate(&shop, NESTED, "expire", &MAIL).await, "Applied");
 
-    // Only the step's flag keeps the plain outer layer from storing a 403 over the unresolved step.
-    assert_eq!(order(STACKED).retry(&shop, &[("x-ending", "forbidden")]).await.status, 503);
-
     for case in STUCK {
         assert_eq!(operate(&shop, case, "retract-step", &[]).await, "Done", "{case:?}");
     }
@@ -159,7 +178,7 @@ async fn assert_understood(database: &Database, lookups: &Lookups) {
 }
 
 fn all_cases() -> Vec<Case> {
-    [&STUCK[..], &[RETRACTED, NESTED, STACKED]].concat()
+    [&STUCK[..], &[RETRACTED, NESTED]].concat()
 }
 
 fn order((options, _, _): Case) -> Order {

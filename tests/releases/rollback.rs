@@ -24,7 +24,7 @@ async fn the_previous_release_and_this_version_continue_each_others_resumable_ru
             let database = Database::empty(store).await;
             let (shop, mut results) = (start(one, &database), Vec::new());
             for order in &orders {
-                let run = order.leave_running(&shop, &[("x-note", "first"), ("x-ending", "stuck")]).await;
+                let run = order.leave_running(&shop);
                 let run = run.strip_prefix("first run 1").unwrap();
                 results.push(run.strip_suffix("; ran price, pay, choice, label").unwrap().to_owned());
             }
@@ -74,7 +74,7 @@ async fn the_previous_release_and_this_version_continue_each_others_killed_runs(
             println!("{one} is killed first");
             let (shop, mut results) = (start(one, &database), Vec::new());
             for order in &orders {
-                let run = order.leave_running(&shop, &[("x-note", "first"), ("x-ending", "stuck")]).await;
+                let run = order.leave_running(&shop);
                 let run = run.strip_prefix("first run 1").unwrap();
                 results.push(run.strip_suffix("; ran gone, a, b é, book, seat").unwrap().to_owned());
             }
@@ -82,7 +82,7 @@ async fn the_previous_release_and_this_version_continue_each_others_killed_runs(
 
             let shop = start(other, &database);
             for (order, results) in orders.iter().zip(&results) {
-                let run = order.leave_running(&shop, &[("x-ending", "running")]).await;
+                let run = order.leave_retry_running(&shop);
                 assert_eq!(run, format!("retry run 2{results}; ran c, confirm"));
             }
             drop(shop);

@@ -9,8 +9,8 @@ use tower_idempotency::{Attempt, Once, OnceError, Receipt, StepError};
 use crate::{
     program::{Call, Kind, Node, Reaction, Start, Work},
     response::Reply,
+    service::LEASE,
     store::{Connection, Transaction},
-    upgrade,
 };
 
 /// The name of the decision with which each program begins.
@@ -37,8 +37,7 @@ pub(crate) struct Handler {
 
 impl Handler {
     pub(crate) fn new(connection: &Connection) -> Self {
-        let plain = Once::new(connection.clone()).lease(upgrade::LEASE);
-        let plain = if upgrade::is_old() { plain.retention(upgrade::ONCE_RETENTION) } else { plain };
+        let plain = Once::new(connection.clone()).lease(LEASE);
         let has_nested_runs = !connection.world.scenario.program.nested_keys.is_empty();
         let resumable = if has_nested_runs { plain.clone().resumable() } else { plain.clone() };
         Self { connection: connection.clone(), plain, resumable }
@@ -61,9 +60,6 @@ impl Handler {
             Err(Failure::Call) => Reply::of(world.scenario.failure_status),
             Err(Failure::Engine) => Reply::of(500),
         };
-        if reply.is_unauthenticated() {
-            self.connection.note(format!("run {run} does not know its caller"));
-        }
         // A client can disconnect, and a retry can arrive, while even the shortest handler runs.
         sleep(Duration::from_millis(9)).await;
         self.connection.hang_if_dead().await;

@@ -14,7 +14,6 @@ mod response;
 mod scenario;
 mod service;
 mod store;
-mod upgrade;
 mod world;
 
 use std::{env, ops::Range, sync::Arc, time::Duration};

@@ -10,7 +10,8 @@ pub(crate) struct Program {
     pub(crate) nested_keys: Vec<String>,
     /// The nested keys that the handler forgets as a clean-up if it fails.
     pub(crate) cleaned_up: Vec<String>,
-    pub(crate) has_commits: bool,
+    /// Whether the handler may call a step, an item or a commit.
+    pub(crate) has_steps: bool,
 }
 
 #[derive(Debug)]
@@ -128,7 +129,6 @@ impl Generator<'_, '_> {
                 Kind::EnclosingItem
             }
         };
-        self.program.has_commits |= matches!(kind, Kind::Commit | Kind::CommitWithBusinessError);
         let mut work = Work {
             millis: self.dice.pick(&[1, 3, 10, 70, 900, 14_000]),
             failures: self.dice.maybe(35, &[0b1, 0b1, 0b10, 0b11, 0xFF]).unwrap_or(0),
@@ -138,7 +138,10 @@ impl Generator<'_, '_> {
         if is_plain_once && work.failures != 0 && !self.dice.allows("failure of a plain nested run") {
             work.failures = 0;
         }
-        Node::Call(Call { name, kind, work, reaction: self.reaction(is_in_item), inner })
+        let reaction = self.reaction(is_in_item);
+        let is_step = !matches!(kind, Kind::Bare | Kind::Decision | Kind::Nested { .. });
+        self.program.has_steps |= is_step || reaction == Reaction::FallBack;
+        Node::Call(Call { name, kind, work, reaction, inner })
     }
 
     fn nested(&mut self, name: &str) -> Kind {

@@ -16,9 +16,6 @@ use crate::dice::Dice;
 /// The header by which a client recognizes the response of a handler.
 pub(crate) const RUN: &str = "x-run";
 
-/// The gRPC status that stands for a 401.
-const UNAUTHENTICATED: usize = 16;
-
 const HEADERS: [(&str, &str); 8] = [
     ("connection", "close"),
     ("content-length", "99"),
@@ -78,10 +75,10 @@ impl Reply {
         Self { status: Some(status), outcome: None, is_status_only: false, header: None, grpc_code: None, content }
     }
 
-    pub(crate) fn is_unauthenticated(self) -> bool {
-        self.status == Some(401)
-            || self.grpc_code == Some(UNAUTHENTICATED)
-            || matches!(self.content, Content::Stream { end: End::GrpcTrailer(UNAUTHENTICATED), .. })
+    /// Returns whether the service or the body fails, which a body also does if it is shorter than its stated length.
+    pub(crate) fn breaks_off(self) -> bool {
+        let is_short = self.header.is_some_and(|(name, _)| name == "content-length");
+        self.status.is_none() || is_short || matches!(self.content, Content::Stream { end: End::Error, .. })
     }
 
     pub(crate) fn build(self, run: usize) -> Option<Response<Body>> {

@@ -29,6 +29,8 @@ pub(crate) struct Scenario {
     pub(crate) script: Vec<(Event, Duration)>,
     /// Whether the store executes a repeated write that only ends a lease. Otherwise it just reports a success.
     pub(crate) ends_leases_late: bool,
+    /// Whether the store executes a further look for a failed claim that it does not have. Otherwise it just says so.
+    pub(crate) seeks_claims_late: bool,
 }
 
 #[derive(Debug)]
@@ -46,14 +48,10 @@ impl Scenario {
     pub(crate) fn generate(dice: &mut Dice<'_>) -> Self {
         let mut setup = Setup::generate(dice);
         let program = if dice.chance(55) { Program::generate(dice) } else { Program::default() };
-        let mut replies = [(); 2].map(|()| Reply::generate(dice, setup.front == Front::Grpc));
-        for reply in replies.iter_mut().filter(|reply| reply.is_unauthenticated()) {
-            if setup.stores_client_errors() {
-                // A difference can be traced to only one feature.
-                setup.has_default_policy = false;
-                *reply = if dice.allows("401 without corrections") { *reply } else { Reply::of(403) };
-            }
-        }
+        setup.adapt_to(&program, dice);
+        let replies = [(); 2].map(|()| Reply::generate(dice, setup.front == Front::Grpc));
+        let replies =
+            replies.map(|it| if !it.breaks_off() || dice.allows("run that breaks off") { it } else { Reply::of(201) });
         let failure_status = dice.pick(&[502, 502, 502, 402, 422, 201]);
         let usual = Request::generate(dice, setup.front);
         let mut script = Vec::new();
@@ -65,11 +63,8 @@ impl Scenario {
         }
         let has_faults = script.iter().any(|(event, _)| matches!(event, Event::Outage(_) | Event::Crash));
         let ends_leases_late = !has_faults || dice.allows("repeated end of a lease");
-        // A recovery function makes a commit mark its record first, which takes a turn of the scheduler and a write.
-        let shows_marks = program.has_commits && (has_faults || dice.features.contains("join"));
-        // The scan of a resumable `Once` reports the records that such a function keeps.
-        setup.shows_unused_recovery |= shows_marks || !program.nested_keys.is_empty();
-        Self { setup, program, replies, failure_status, script, ends_leases_late }
+        let seeks_claims_late = !has_faults || !setup.may_block() || dice.allows("late look for a failed claim");
+        Self { setup, program, replies, failure_status, script, ends_leases_late, seeks_claims_late }
     }
 }
 

@@ -14,9 +14,8 @@ use tower_idempotency::{
 use crate::{
     dice::Dice,
     handler::{DECISION, Failure, Handler},
-    program::Work,
+    program::{Program, Work},
     store::Connection,
-    upgrade,
     world::World,
 };
 
@@ -25,7 +24,8 @@ pub(crate) const SCOPE: &str = "shop";
 /// The scope of a layer that keeps records of its own around the one that is tested.
 pub(crate) const OUTER_SCOPE: &str = "proxy";
 
-const DAY: Duration = Duration::from_secs(24 * 3600);
+/// The pauses of a script are made for this lease, so it also replaces the longer default for reruns.
+pub(crate) const LEASE: Duration = Duration::from_secs(30);
 
 pub(crate) type App = BoxCloneSyncService<Request<Body>, Response<Body>, &'static str>;
 type Idempotency = IdempotencyLayer<Connection>;
@@ -39,12 +39,8 @@ pub(crate) struct Setup {
     scope: ScopeSource,
     options: Vec<Setting>,
     stack: Option<Stack>,
-    /// Whether plain layers keep their default. Otherwise they ask for the reruns of 0.1.16.
-    pub(crate) has_default_policy: bool,
-    /// Whether any layer is neither recommended nor resumable.
-    has_bare_layer: bool,
-    /// Whether the recovery function of [`upgrade::with_step_rules`] would be noticed, so that both builds need it.
-    pub(crate) shows_unused_recovery: bool,
+    /// Whether plain layers keep their default. Otherwise they ask for reruns.
+    has_default_policy: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,7 +69,7 @@ enum ScopeSource {
     Missing,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Setting {
     Refuse,
     Ask,
@@ -152,35 +148,45 @@ impl Setup {
             options: settings.into_iter().filter(|_| dice.chance(7) && dice.allows("options")).collect(),
             stack: dice.maybe(20, &stacks).filter(|_| front != Front::Once && dice.allows("stacked layers")),
             has_default_policy: dice.chance(50) && dice.allows("default policy"),
-            has_bare_layer: false,
-            shows_unused_recovery: false,
         };
-        let has_other = matches!(setup.stack, Some(BareAround | OtherScopeAround | BareInside));
-        setup.has_bare_layer = setup.effective_mode() == Mode::Bare || has_other;
-        // A blocked retry is told when the recovery is due.
-        let blocks = setup.options.iter().any(|setting| matches!(setting, Refuse | Ask));
-        setup.shows_unused_recovery = blocks || setup.stack.is_some();
+        setup.options.retain(|setting| *setting != RunTimeout || dice.allows("run that breaks off"));
         setup
     }
 
-    /// Returns whether a layer does not let a client correct its request.
-    pub(crate) fn stores_client_errors(&self) -> bool {
-        self.has_bare_layer || matches!(self.front, Front::Webhook | Front::AgenticCommerce)
+    /// Gives most programs with steps a layer that has steps. The others show how a plain layer refuses them.
+    pub(crate) fn adapt_to(&mut self, program: &Program, dice: &mut Dice<'_>) {
+        let choice = dice.below(5);
+        if program.has_steps && self.runs_at_most_once() && !self.has_recovery {
+            match choice {
+                0 | 1 => self.has_default_policy = false,
+                2 | 3 => self.has_recovery = dice.allows("recovery"),
+                _ => {}
+            }
+        }
     }
 
-    fn effective_mode(&self) -> Mode {
-        if self.front == Front::Form && self.mode == Mode::Bare { Mode::Recommended } else { self.mode }
+    /// Returns whether the record of a crash can block its retries in any of the layers.
+    pub(crate) fn may_block(&self) -> bool {
+        let has_other = !matches!(self.stack, None | Some(Stack::Twice | Stack::RunToEnd));
+        self.runs_at_most_once() || self.guards_reruns() || self.has_default_policy && has_other
+    }
+
+    fn runs_at_most_once(&self) -> bool {
+        self.has_default_policy && self.is_plain() && !self.front.has_sender() && !self.guards_reruns()
+    }
+
+    fn guards_reruns(&self) -> bool {
+        self.options.iter().any(|setting| matches!(setting, Setting::Refuse | Setting::Ask))
+    }
+
+    fn is_plain(&self) -> bool {
+        self.mode != Mode::Resumable && !self.is_transactional
     }
 
     fn layer(&self, connection: &Connection) -> Idempotency {
-        let mut store = connection.clone();
-        if self.needs_step_rules() && !self.shows_unused_recovery {
-            // A recovery function also keeps partially completed work, but `new` lets it expire.
-            let retention = if self.front == Front::Webhook { 35 * DAY } else { DAY };
-            store.half_done_life = Some(if self.front == Front::Once { upgrade::ONCE_RETENTION } else { retention });
-        }
+        let store = connection.clone();
         let layer = if self.is_transactional { Idempotency::transactional(store) } else { Idempotency::new(store) };
-        let layer = self.with_defaults(layer, self.front, self.effective_mode(), self.is_transactional);
+        let layer = if self.is_plain() { self.with_plain_policy(layer, self.front) } else { layer };
         let layer = match self.mode {
             Mode::Bare => layer,
             Mode::Recommended => layer.recommended(),
@@ -205,37 +211,19 @@ impl Setup {
         self.options.iter().fold(layer, |layer, setting| setting.apply(layer, connection))
     }
 
-    /// Returns whether this build gets the new defaults as options. Stacked layers get them in both builds, because an
-    /// inner layer warns of each option that the outer one overrides.
-    fn spells_out_defaults(&self) -> bool {
-        upgrade::is_old() || self.stack.is_some()
+    fn with_plain_policy(&self, layer: Idempotency, front: Front) -> Idempotency {
+        match self.has_default_policy {
+            true if front.has_sender() => layer.lease(LEASE),
+            true => layer,
+            false => layer.on_abandoned(OnAbandoned::Rerun).lease(LEASE),
+        }
     }
+}
 
-    fn needs_step_rules(&self) -> bool {
-        (upgrade::is_old() || self.shows_unused_recovery) && self.effective_mode() == Mode::Bare && !self.has_recovery
-    }
-
-    fn with_defaults(&self, mut layer: Idempotency, front: Front, mode: Mode, is_transactional: bool) -> Idempotency {
-        let is_plain = mode != Mode::Resumable && !is_transactional;
-        let has_sender = matches!(front, Front::Once | Front::Webhook | Front::AgenticCommerce);
-        if is_plain && !self.has_default_policy {
-            layer = layer.on_abandoned(OnAbandoned::Rerun);
-        }
-        if is_plain && (has_sender || !self.has_default_policy) {
-            layer = layer.lease(upgrade::LEASE);
-        }
-        // A `Once` now waits longer for another process than for its own, which no option can express.
-        let is_once = front == Front::Once;
-        let has_plain_wait = is_plain && mode == Mode::Recommended && front != Front::Webhook;
-        if has_plain_wait && (self.spells_out_defaults() || is_once) {
-            layer = layer.wait(upgrade::PLAIN_WAIT);
-        }
-        if !self.spells_out_defaults() {
-            return layer;
-        }
-        layer = if is_once { layer.retention(upgrade::ONCE_RETENTION) } else { layer };
-        layer = if is_transactional { layer } else { layer.response_time(upgrade::RESPONSE_TIME) };
-        if mode == Mode::Bare { upgrade::by_meaning(layer) } else { layer }
+impl Front {
+    /// Returns whether requests come from a sender that redelivers them, so that plain work runs again by default.
+    fn has_sender(self) -> bool {
+        matches!(self, Self::Once | Self::Webhook | Self::AgenticCommerce)
     }
 }
 
@@ -286,7 +274,6 @@ impl Process {
 fn once(setup: &Setup, layer: Idempotency, handler: Handler) -> Once {
     let once = Once::from(layer);
     match (setup.has_recovery, setup.mode) {
-        _ if setup.needs_step_rules() => upgrade::once_with_step_rules(once),
         (false, _) => once,
         (true, Mode::Resumable) => once.recover_from(DECISION, |attempt, order| finish(handler, attempt, order)),
         (true, _) => once.recover("refunds", |attempt| refund(handler, attempt)),
@@ -296,7 +283,6 @@ fn once(setup: &Setup, layer: Idempotency, handler: Handler) -> Once {
 fn app(setup: &Setup, layer: Idempotency, handler: Handler) -> App {
     let own = handler.clone();
     let layer = match (setup.has_recovery, setup.mode) {
-        _ if setup.needs_step_rules() => upgrade::with_step_rules(layer),
         (false, _) => layer,
         (true, Mode::Resumable) => layer.recover_from(DECISION, async |attempt, order| {
             finish(own, attempt, order).await.map_or(StatusCode::BAD_GATEWAY, |_| StatusCode::CREATED)
@@ -307,8 +293,8 @@ fn app(setup: &Setup, layer: Idempotency, handler: Handler) -> App {
     };
     let other = |scope: &'static str, mode| {
         let layer = Idempotency::new(handler.connection.clone()).scope(move |_| Some(scope.into()));
-        let layer = setup.with_defaults(layer, Front::Layer, mode, false);
-        if mode == Mode::Bare { upgrade::with_step_rules(layer) } else { layer.recommended() }
+        let layer = setup.with_plain_policy(layer, Front::Layer);
+        if mode == Mode::Bare { layer } else { layer.recommended() }
     };
     let service = service(handler.clone());
     match setup.stack {

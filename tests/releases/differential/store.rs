@@ -24,8 +24,6 @@ use tower_idempotency::{MemoryStore, StoredResponse, store::*};
 
 use crate::{dice::Dice, world::World};
 
-const UNTIL_FINISHED: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-
 #[derive(Debug, Default)]
 pub(crate) struct Database {
     pub(crate) records: MemoryStore,
@@ -36,6 +34,8 @@ pub(crate) struct Database {
     outage: Mutex<Option<(Outage, Instant)>>,
     /// The tokens whose leases a write has tried to end during an outage, or after a crash.
     endings: Mutex<HashSet<Token>>,
+    /// The tokens that a release or the end of a lease has not found. Only a failed claim is then sought again.
+    missed: Mutex<HashSet<Token>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -66,8 +66,6 @@ enum Fault {
 pub(crate) struct Connection {
     pub(crate) world: Arc<World>,
     is_dead: Arc<AtomicBool>,
-    /// The lifetime that replaces "until the work is finished".
-    pub(crate) half_done_life: Option<Duration>,
 }
 
 /// The transaction of a run, for the handler and for the engine.
@@ -101,6 +99,10 @@ impl Database {
         let (outage, end) = (*self.outage.lock().unwrap())?;
         let applies = Instant::now() < end && outage.operation.is_none_or(|failing| failing == operation);
         applies.then_some((outage.fault, end))
+    }
+
+    fn has_missed(&self, token: Token) -> bool {
+        self.missed.lock().unwrap().contains(&token)
     }
 
     async fn is_owner(&self, id: &RecordId, token: Token) -> bool {
@@ -137,7 +139,7 @@ pub(crate) fn is_internal(key: &str) -> bool {
 
 impl Connection {
     pub(crate) fn new(world: &Arc<World>) -> Self {
-        Self { world: Arc::clone(world), is_dead: Arc::default(), half_done_life: None }
+        Self { world: Arc::clone(world), is_dead: Arc::default() }
     }
 
     /// Makes the process unable to reach anything, so that its tasks no longer matter.
@@ -161,17 +163,6 @@ impl Connection {
         &self.world.database.records
     }
 
-    fn shortened(&self, lease: Lease) -> Lease {
-        let life = self.half_done_life.filter(|_| lease.unsettled == UNTIL_FINISHED);
-        Lease { unsettled: life.unwrap_or(lease.unsettled), ..lease }
-    }
-
-    fn shortened_claim(&self, claim: &Claim) -> Claim {
-        let mut claim = claim.clone();
-        claim.lease = self.shortened(claim.lease);
-        claim
-    }
-
     async fn send<T>(
         &self,
         operation: Operation,
@@ -190,6 +181,21 @@ impl Connection {
         self.hang_if_dead().await;
         call.await
     }
+
+    /// Sends a write that gives up a claim.
+    async fn give_up(
+        &self,
+        token: Token,
+        call: impl Future<Output = Result<Fenced, StoreError>>,
+    ) -> Result<Fenced, StoreError> {
+        let database = &self.world.database;
+        if database.has_missed(token) && !self.world.scenario.seeks_claims_late {
+            return Ok(Fenced::Lost);
+        }
+        let fenced = call.await?;
+        database.missed.lock().unwrap().extend((fenced == Fenced::Lost).then_some(token));
+        Ok(fenced)
+    }
 }
 
 #[async_trait]
@@ -199,7 +205,7 @@ impl Store for Connection {
             if self.records().lookup(id).await?.is_none() {
                 self.world.database.receipts.lock().unwrap().remove(id);
             }
-            let claimed = self.records().claim(id, &self.shortened_claim(claim)).await;
+            let claimed = self.records().claim(id, claim).await;
             self.world.meter.see_records(&self.world.database);
             claimed
         };
@@ -214,7 +220,7 @@ impl Store for Connection {
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
         let database = &self.world.database;
-        if lease.term.is_zero() {
+        if lease.term.is_zero() && !database.has_missed(token) {
             let is_repeat = database.endings.lock().unwrap().contains(&token);
             if is_repeat && steps.is_none() && !self.world.scenario.ends_leases_late {
                 return Ok(Fenced::Applied);
@@ -225,7 +231,8 @@ impl Store for Connection {
                 self.note("the write that ends a lease meets the outage");
             }
         }
-        self.send(Operation::Renew, id, self.records().renew(id, token, self.shortened(lease), steps)).await
+        let call = self.send(Operation::Renew, id, self.records().renew(id, token, lease, steps));
+        if lease.term.is_zero() { self.give_up(token, call).await } else { call.await }
     }
 
     async fn complete(
@@ -239,7 +246,7 @@ impl Store for Connection {
     }
 
     async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.send(Operation::Remove, id, self.records().release(id, token)).await
+        self.give_up(token, self.send(Operation::Remove, id, self.records().release(id, token))).await
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
@@ -260,7 +267,7 @@ impl Store for Connection {
     }
 
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        self.send(Operation::Renew, id, self.records().replace_token(id, &self.shortened_claim(claim))).await
+        self.send(Operation::Renew, id, self.records().replace_token(id, claim)).await
     }
 
     async fn keeps_receipts(&self) -> Result<bool, StoreError> {

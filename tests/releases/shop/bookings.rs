@@ -131,7 +131,7 @@ impl<'a> Order<'a> {
 }
 
 impl Pool {
-    async fn commit(&self, entry: String, receipt: Receipt<String>, result: String) -> sqlx::Result<String> {
+    pub(super) async fn commit(&self, entry: String, receipt: Receipt<String>, result: String) -> sqlx::Result<String> {
         macro_rules! commit {
             ($pool:expr, $insert:literal) => {{
                 let mut tx = $pool.begin().await?;

@@ -34,7 +34,7 @@ pub(super) async fn serve(store: Arc<dyn Store>, layer: Layer, request: Request)
     let once = Once::new(store.clone()).store_timeout(HOUR / 30);
     let handler = move |attempt: Attempt, headers: HeaderMap| pay(once, attempt, headers);
     let mut routes: Router = Router::new().fallback(handler).layer(layer);
-    if kind(&headers) == "payout-stacked" {
+    if kind(&headers) == "payout-stacked" && !text(&headers, "x-options").contains("alone") {
         routes = routes.layer(from_fn(forbid)).layer(super::layer(store, "scoped"));
     }
     routes.oneshot(request).await.into_response()
