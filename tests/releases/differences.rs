@@ -105,7 +105,7 @@ const EVENTS: [&str; 14] = [
     "forgets a nested key: Ok(Done)",
 ];
 
-/// How many differences are traced to their features. A change that causes more needs no such help.
+/// How many differences are traced to their features, or more in a long run. A change that causes more needs no such help.
 const MOST_TRACED: usize = 1000;
 
 #[derive(Debug, Clone, Deserialize)]
@@ -235,6 +235,7 @@ impl Builds {
     }
 
     fn differences(&self, pairs: Vec<(Transcript, Transcript)>) -> Vec<Difference> {
+        let most_traced = MOST_TRACED.max(pairs.len() / 6);
         let mut differences = Vec::new();
         for (old, new) in pairs {
             let difference = |aspect| Difference { old: old.clone(), new: new.clone(), aspect, causes: Vec::new() };
@@ -243,7 +244,7 @@ impl Builds {
         for feature in BTreeSet::from_iter(differences.iter().flat_map(|it| it.new.features.clone())) {
             // Any other code says by itself what it is about.
             let is_clear = |aspect: &Aspect| matches!(aspect, Aspect::Code(code) if code != LEFT_OUT);
-            let traced = differences.iter_mut().filter(|it| !is_clear(&it.aspect)).take(MOST_TRACED);
+            let traced = differences.iter_mut().filter(|it| !is_clear(&it.aspect)).take(most_traced);
             let suspects = Vec::from_iter(traced.filter(|it| it.new.features.contains(&feature)));
             let seeds = suspects.iter().map(|it| it.new.seed.to_string());
             let reduced = self.run(&Vec::from_iter(["--without".to_owned(), feature.clone()].into_iter().chain(seeds)));

@@ -160,7 +160,8 @@ impl Setup {
             match choice {
                 0 | 1 => self.has_default_policy = false,
                 2 | 3 => self.has_recovery = dice.allows("recovery"),
-                _ => {}
+                // A run without a record refuses its steps too, but logs no code that would account for that.
+                _ => self.has_default_policy = !self.options.contains(&Setting::FailOpen),
             }
         }
     }
