@@ -56,11 +56,7 @@ async fn new_records_have_the_bytes_of_the_newest_golden_data() {
         assert_eq!((old.len(), new.len()), (99, 99));
         // Encrypted records have a random nonce.
         for (old, new) in old.iter().zip(&new).filter(|(old, _)| !old.contains("encrypted")) {
-            // The golden record of a refused step is kept until it is finished, but today's only for the retention.
-            // Redis has that lifetime among its bytes.
-            let is_refused = old.contains("before-any-step");
-            let old = if is_refused { old.replace(" 0003153600000000", " 0000000086400000") } else { old.clone() };
-            assert_eq!(*new, old);
+            assert_eq!(new, old);
         }
     }
 }
