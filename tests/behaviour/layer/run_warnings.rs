@@ -122,19 +122,20 @@ async fn no_warning_promises_a_rerun_to_a_request_that_runs_at_most_once() {
     store.fail_all(Operation::Complete, Fault::BeforeEffect);
     charge(&layer, "unsaved", &Charges::free()).await;
     assert_eq!(layer.drain(700 * SECOND).await, 0);
-
-    let stopped = Charges::held();
-    let shut_down = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        let (log, _guard) = Log::start();
-        runtime.spawn(charge(&IdempotencyLayer::new(MemoryStore::new()), "stopped", &stopped));
-        runtime.block_on(stopped.runs.reach(1));
-        drop(runtime);
-        log
-    };
-    let at_shutdown = std::thread::spawn(shut_down).join().unwrap();
-
-    for (log, code) in [(&log, "run_slow"), (&log, "write_given_up"), (&at_shutdown, "run_stopped_by_shutdown")] {
+    for code in ["run_slow", "write_given_up"] {
         assert_eq!(log.events(code, &["treated as after a crash"]).len(), 1, "{code}: {}", log.text());
     }
+}
+
+/// Only the features `tracing` and `metrics` follow a request to the end of its runtime.
+#[cfg(feature = "full")]
+#[test]
+fn the_warning_about_a_shutdown_promises_no_rerun() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let (log, _guard) = Log::start();
+    let charges = Charges::held();
+    runtime.spawn(charge(&IdempotencyLayer::new(MemoryStore::new()), "k", &charges));
+    runtime.block_on(charges.runs.reach(1));
+    drop(runtime);
+    assert_eq!(log.events("run_stopped_by_shutdown", &["treated as after a crash"]).len(), 1, "{}", log.text());
 }
