@@ -151,7 +151,7 @@ fn the_oracle_notices_a_layer_that_reruns_in_half_of_all_histories() {
 
 async fn history(seed: u64, asks_for_reruns: bool) -> (Plan, Ledger) {
     let mut rng = Rng::with_seed(seed).fork();
-    let call = [Call::Decision, Call::Step, Call::Commit].get(rng.usize(..8)).copied();
+    let call = [Call::Decision, Call::Step, Call::Commit, Call::Commit].get(rng.usize(..8)).copied();
     // The simulated database keeps receipts only for keys with a scope.
     let has_scope = rng.bool() || call == Some(Call::Commit);
     let has_recovery = matches!(call, Some(Call::Step | Call::Commit)) && rng.u8(..3) > 0;
@@ -289,7 +289,9 @@ impl Process {
         link.hazard().await;
         ledger.note(format!("the handler is entered as attempt {}", attempt.number()));
         ledger.lock().handler_is_entered();
-        if ledger.roll("failover", 8) == 7 {
+        // A commit records no intent, so one that fails in an outage is a case of its own.
+        let odds = if plan.has_recovery && plan.call == Some(Call::Commit) { 2 } else { 8 };
+        if ledger.roll("failover", odds) == odds - 1 {
             link.cut_off(Duration::from_secs(20 + ledger.roll("failover", 150)));
         }
         link.work().await;
@@ -307,7 +309,11 @@ impl Process {
             story.lock().unwrap().troubles.push(FAILED_COMMIT);
         }
         let luck = ledger.roll("ending", ENDINGS.len() as u64) as usize;
-        let ending = if has_failed && luck == 0 { Ending::Status(500) } else { ENDINGS[luck] };
+        let ending = match luck {
+            0 if has_failed => Ending::Status(500),
+            _ if has_failed && ledger.roll("retryable", 2) == 1 => Ending::Status(503),
+            _ => ENDINGS[luck],
+        };
         link.hazard().await;
         ledger.note(format!("attempt {} ends with {ending:?}", attempt.number()));
         ledger.occurs(format!("{ending:?}"));
