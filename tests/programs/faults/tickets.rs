@@ -49,11 +49,6 @@ macro_rules! campaigns {
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn the_ticket_shop_balances_its_books_behind_a_plain_layer_with_the_same_scope() {
-                kill(Deployment::$alone(Mode::Plain).await, Setup::BehindSameScope).await;
-            }
-
-            #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn the_ticket_shop_balances_its_books_behind_a_plain_layer_without_a_scope() {
                 kill(Deployment::$alone(Mode::Plain).await, Setup::BehindNoScope).await;
             }

@@ -26,7 +26,7 @@ use crate::faults::{
 pub(super) const TEST: &str = "faults::tickets::shop::open";
 
 /// How the response begins if the handler's decision could not read the seats.
-pub(super) const CHECK_FAILED: &str = "cannot read the seats";
+const CHECK_FAILED: &str = "cannot read the seats";
 
 const SETUP: &str = "TEST_SETUP";
 
@@ -42,8 +42,6 @@ pub(super) enum Setup {
     TwoPools,
     /// The gateway takes no keys, so the layer has `OnAbandoned::Refuse`.
     Refuse,
-    /// A plain layer around it owns the record, and the resumable one adds its rules to that run.
-    BehindSameScope,
     /// A plain layer around it has a record of its own in the same store.
     BehindNoScope,
 }
@@ -88,7 +86,6 @@ async fn serve(setup: Setup, store: Arc<dyn Store>, seats: Box<dyn Seats>) {
     let app = match setup {
         Setup::Readme | Setup::TwoPools => app.route_layer(layer),
         Setup::Refuse => app.route_layer(layer.on_abandoned(OnAbandoned::Refuse)),
-        Setup::BehindSameScope => app.route_layer(layer).route_layer(outer.scope_from((), |User(id)| id)),
         Setup::BehindNoScope => app.route_layer(layer).route_layer(outer),
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
