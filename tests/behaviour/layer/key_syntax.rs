@@ -56,3 +56,12 @@ fn no_key_has_more_than_1024_characters() {
         assert!(catch_unwind(|| KeySyntax::new().max_length(max)).is_err(), "{max}");
     }
 }
+
+#[test]
+fn display_prints_a_key_or_a_scope_and_debug_hides_it() {
+    let key = tower_idempotency::IdempotencyKey::new("order-7").unwrap();
+    let scope = Scope::new("user/anna");
+    assert_eq!(format!("{scope} {key:>8}"), "user/anna  order-7");
+    let debug = format!("{scope:?} {key:?}");
+    assert!(!debug.contains("anna") && !debug.contains("order"), "{debug}");
+}
