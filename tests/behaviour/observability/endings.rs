@@ -83,6 +83,12 @@ pub(crate) fn endings() -> Vec<Ending> {
             vec![("released", 1)]
         }),
         Box::pin(async {
+            let layer = memory();
+            assert_eq!(send(&layer, post(), async |_| Ok(answer(500))).await, Ok(500));
+            assert_eq!(send(&layer, post(), created).await, Ok(500));
+            vec![("server-error-stored", 1), ("replayed", 1)]
+        }),
+        Box::pin(async {
             let layer = memory().on_abandoned(OnAbandoned::Refuse);
             assert_eq!(send(&layer, post(), async |_| Err(SECRET)).await, Err(SECRET));
             assert_eq!(send(&layer, post(), created).await, Ok(409));
