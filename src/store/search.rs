@@ -19,8 +19,17 @@ const YEAR: u64 = 365 * 24 * 60 * 60;
 // A shorter time is unsafe, because a receipt cannot extend its record's life, and a service may be down for any time.
 pub(crate) const UNTIL_FINISHED: Duration = Duration::from_secs(100 * YEAR);
 
+/// How late a client's retry may still arrive. A recovered response, and a record that turns out to have no work, are
+/// kept for at least this long.
+pub(crate) const LATE_RETRIES: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// The lifetimes of a layer that runs a request at most once. They also mean "until the work is finished". The part
+/// above the start of this range is the time after which the recovery scan deletes the record if it has no work. A real
+/// expiry could not have a mark, so the scan would take hours to find a blocked key in a large table.
+const WITHOUT_WORK: Range<Duration> = Duration::from_secs(160 * YEAR)..Duration::from_secs(210 * YEAR);
+
 /// Lifetimes from this value up are markers.
-const LOWEST_MARKER: Duration = Duration::from_secs(50 * YEAR);
+pub(crate) const LOWEST_MARKER: Duration = Duration::from_secs(50 * YEAR);
 
 /// Replaces any retention that is long enough to be mistaken for a marker.
 const LONG_RETENTION: Duration = Duration::from_secs(150 * YEAR);
@@ -37,6 +46,8 @@ pub(crate) const MARKED: Range<Duration> = Duration::from_secs(61 * YEAR)..Durat
 pub(crate) enum Kept {
     Briefly,
     UntilFinished,
+    /// For this many whole minutes after its lease, unless it has work by then.
+    WithoutWork(u64),
     ForLongRetention,
     ForEver,
 }
@@ -55,6 +66,18 @@ pub(crate) enum Stuck {
     Blocked = 213,
     /// An operator has settled a step with a result of the wrong type.
     WrongResult = 214,
+}
+
+/// When a store marks the records of a layer that has a recovery scan.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[allow(dead_code, reason = "only some stores have marks")]
+pub(crate) enum Marks {
+    /// The store does not support [`Part::PurgedIn`].
+    #[default]
+    None,
+    AtClaim,
+    /// A new record usually gets its mark only with its first renewal.
+    AtRenewal,
 }
 
 /// Which records a listing reads. A store that does not support the variant reads all records from the beginning.
@@ -77,7 +100,27 @@ impl Kept {
             lifetime if lifetime < LOWEST_MARKER => Self::Briefly,
             lifetime if lifetime.abs_diff(UNTIL_FINISHED) < TOLERANCE => Self::UntilFinished,
             lifetime if lifetime.abs_diff(LONG_RETENTION) < TOLERANCE => Self::ForLongRetention,
+            lifetime if WITHOUT_WORK.contains(&lifetime) => {
+                Self::WithoutWork(((lifetime - WITHOUT_WORK.start).as_secs() + 30) / 60)
+            }
             _ => Self::ForEver,
+        }
+    }
+
+    /// Returns the lifetime with which every scan deletes a record without work `time` after its lease.
+    pub(crate) fn mark_without_work(time: Duration) -> Duration {
+        match time < LOWEST_MARKER - TOLERANCE {
+            true => WITHOUT_WORK.start + Duration::from_secs(time.as_secs().next_multiple_of(60)),
+            false => LONG_RETENTION,
+        }
+    }
+
+    /// Returns how long after its lease the recovery scan may delete the record if it has no work.
+    pub(crate) fn without_work(self) -> Option<Duration> {
+        match self {
+            Self::UntilFinished => Some(LATE_RETRIES),
+            Self::WithoutWork(minutes) => Some(Duration::from_secs(minutes * 60)),
+            Self::Briefly | Self::ForLongRetention | Self::ForEver => None,
         }
     }
 }
@@ -118,4 +161,22 @@ pub(crate) fn unlike_markers(retention: Duration) -> Duration {
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 pub(crate) fn purge_after(unsettled: Duration) -> Duration {
     if unsettled >= UNTIL_FINISHED { Duration::from_secs(67 * YEAR) } else { unsettled }
+}
+
+/// Returns the time until a record without work expires, or until the recovery scan deletes it.
+pub(crate) fn expiry_without_work(summary: &Summary) -> Duration {
+    match (summary.phase, Kept::of(summary).without_work()) {
+        (Phase::Abandoned { since }, Some(kept)) => kept.saturating_sub(since),
+        _ => summary.expires_in,
+    }
+}
+
+/// Returns how long an abandoned record is kept after its lease if it has no work. That is at least its layer's
+/// retention. Returns `None` if the record does not show such a time.
+pub(crate) fn recorded_retention(summary: &Summary) -> Option<Duration> {
+    match Kept::of(summary) {
+        Kept::Briefly => Some(lifetime(summary.phase, summary.expires_in)),
+        kept @ Kept::WithoutWork(_) => kept.without_work(),
+        Kept::UntilFinished | Kept::ForLongRetention | Kept::ForEver => None,
+    }
 }

@@ -37,8 +37,10 @@ enum Change {
     /// The new build logs `code` when the feature takes effect. Both transcripts have to agree until that moment, and
     /// differ in it.
     Logged { feature: &'static str, code: &'static str },
-    /// Single events change, and nothing else. Each contains `shows` in the new build.
-    Events { feature: &'static str, shows: &'static str },
+    /// Single events change, and nothing else. Each contains one of `shows` in the new build.
+    Events { feature: &'static str, shows: &'static [&'static str] },
+    /// The new build logs `code`, and apart from `Retry-After`, both transcripts agree for the first day.
+    NextDay { feature: &'static str, code: &'static str },
     /// The log gains this event code, in scenarios whose description has each of these parts.
     NewCode { code: &'static str, parts: &'static [&'static str] },
     /// The same for a code that the log loses.
@@ -53,25 +55,38 @@ const DEFAULT_POLICY: &str = "default policy";
 const BREAKS_OFF: &str = "run that breaks off";
 const LATE_LOOK: &str = "late look for a failed claim";
 
+const RETRY_AFTER: &str = "\"retry-after: 6\"";
+const PUSHBACK: &str = "\"grpc-retry-pushback-ms: 6000\"";
+const NESTED_KEY: &str = "in \"jobs\" is abandoned";
+const KEPT_FOR_SCAN: &str = "is abandoned after attempt 1, for 63072000 s, with [";
+
 const TIMEOUT_ENTRY: &str = "`outcome-unknown` has `Retry-After` for two minutes";
+const BLOCKED_ENTRY: &str = "is kept for at least seven days, as after a crash";
 const CLAIM_ENTRY: &str = "nine releases instead of four";
 const NESTED_ENTRY: &str = "no longer keeps a later result for a year";
 
 const ACCEPTED: &[Accepted] = &[
     since_0_2_0(Change::Logged { feature: DEFAULT_POLICY, code: "step_in_plain_layer" }, "`step_in_plain_layer`"),
     since_0_2_0(Change::Logged { feature: "stacked layers", code: "layers_stacked" }, "`layers_stacked`"),
-    since_0_2_0(Change::Events { feature: BREAKS_OFF, shows: "\"retry-after: 6\"" }, TIMEOUT_ENTRY),
-    since_0_2_0(Change::Events { feature: BREAKS_OFF, shows: "\"grpc-retry-pushback-ms: 6000\"" }, TIMEOUT_ENTRY),
+    since_0_2_0(Change::Events { feature: BREAKS_OFF, shows: &[RETRY_AFTER] }, TIMEOUT_ENTRY),
+    since_0_2_0(Change::Events { feature: BREAKS_OFF, shows: &[PUSHBACK] }, TIMEOUT_ENTRY),
     since_0_2_0(Change::Cost { feature: LATE_LOOK, code: "store_call_failed", aspect: Aspect::MoreCalls }, CLAIM_ENTRY),
     // The later looks of a process that has crashed time out.
     since_0_2_0(Change::Repeats { feature: LATE_LOOK }, CLAIM_ENTRY),
-    since_0_2_0(Change::Events { feature: DEFAULT_POLICY, shows: "in \"jobs\" is abandoned" }, NESTED_ENTRY),
+    since_0_2_0(Change::Events { feature: DEFAULT_POLICY, shows: &[NESTED_KEY] }, NESTED_ENTRY),
     // Such a key is no longer marked as nested, so the scan does not wait for the request to finish its steps.
     since_0_2_0(
         Change::NewCode { code: "key_stuck", parts: &["has_default_policy: true", "is_resumable: true"] },
         NESTED_ENTRY,
     ),
     since_0_2_0(Change::Cost { feature: DEFAULT_POLICY, code: "key_stuck", aspect: Aspect::MoreCalls }, NESTED_ENTRY),
+    since_0_2_0(Change::NewCode { code: "key_blocked", parts: &["has_default_policy: true"] }, "`key_blocked`"),
+    // A scenario with a timeout or a nested key has the changes above too.
+    since_0_2_0(
+        Change::Events { feature: DEFAULT_POLICY, shows: &[KEPT_FOR_SCAN, RETRY_AFTER, PUSHBACK, NESTED_KEY] },
+        BLOCKED_ENTRY,
+    ),
+    since_0_2_0(Change::NextDay { feature: BREAKS_OFF, code: "key_blocked" }, BLOCKED_ENTRY),
 ];
 
 const fn since_0_2_0(change: Change, changelog: &'static str) -> Accepted {
@@ -189,8 +204,17 @@ impl Accepted {
             }
             (Change::Events { feature, shows }, Aspect::Behaviour) => {
                 let [old, new] = [&difference.old.events, &difference.new.events];
-                let is_meant = |(old, new): (&String, &String)| old == new || new.contains(shows);
+                let is_meant =
+                    |(old, new): (&String, &String)| old == new || shows.iter().any(|part| new.contains(part));
                 old.len() == new.len() && old.iter().zip(new).all(is_meant) && depends_on(feature)
+            }
+            (Change::NextDay { feature, code }, Aspect::Behaviour) => {
+                let mut events = difference.old.events.iter().zip(&difference.new.events);
+                let first =
+                    events.find(|(old, new)| old != new && !new.contains(RETRY_AFTER) && !new.contains(PUSHBACK));
+                first.is_some_and(|(old, new)| time_of(old).min(time_of(new)) >= 24 * 60 * 60 * 1000)
+                    && logged.contains_key(*code)
+                    && depends_on(feature)
             }
             (Change::NewCode { code, parts }, Aspect::Code(actual)) => {
                 code == actual && logged.contains_key(actual) && has(parts)
@@ -273,8 +297,12 @@ impl Difference {
     /// Returns the millisecond of the first event that only one build has.
     fn time(&self) -> u64 {
         let next = [&self.old, &self.new].into_iter().filter_map(|it| it.events.get(self.common_events().len()));
-        next.map(|event| event.split_whitespace().next().unwrap().parse().unwrap()).min().unwrap()
+        next.map(|event| time_of(event)).min().unwrap()
     }
+}
+
+fn time_of(event: &str) -> u64 {
+    event.split_whitespace().next().unwrap().parse().unwrap()
 }
 
 /// Prints the shortest of the differences in one aspect, and counts those that each feature causes.

@@ -17,6 +17,7 @@ use crate::{
         Claim, Claimed, Cursor, Fenced, Filter, Inspect, Keeping, Lease, Page, ReceiptStatement, Record, RecordId,
         Store, StoreError, Token,
         batch::Write,
+        search::Marks,
         sql::{
             listing::{self, Listing, Window},
             rows::Position,
@@ -122,6 +123,8 @@ impl Inspect for PostgresStore {
 
 impl Listing for PostgresStore {
     type Row = PgRow;
+
+    const MARKS: Marks = Marks::AtRenewal;
 
     async fn by_key(&self, filter: &Filter, place: Position, limit: i64) -> Result<Vec<PgRow>, StoreError> {
         let is_unbounded = filter.wanted_scope().is_none();

@@ -5,7 +5,7 @@ use std::{ops::Range, time::Duration};
 use super::rows::{self, Columns, MAX_ROWS, Position, micros};
 use crate::store::{
     Cursor, Filter, Page, StoreError,
-    search::{MARKED, Part},
+    search::{MARKED, Marks, Part},
 };
 
 /// The column that follows those of [`rows::page`] in a list by `purge_at`.
@@ -17,6 +17,8 @@ const NEIGHBOURS: usize = 1000;
 /// The two statements with which a store lists its records.
 pub(crate) trait Listing {
     type Row: Columns + Send;
+
+    const MARKS: Marks = Marks::AtClaim;
 
     /// Reads the records after a position.
     fn by_key(
@@ -53,8 +55,8 @@ impl Window {
 }
 
 /// Implements [`Inspect::list`](crate::store::Inspect::list).
-pub(crate) async fn list(
-    store: &impl Listing,
+pub(crate) async fn list<S: Listing>(
+    store: &S,
     filter: &Filter,
     after: Option<&Cursor>,
     limit: usize,
@@ -67,7 +69,7 @@ pub(crate) async fn list(
         _ => after.cloned(),
     };
     let rows = store.by_key(filter, Position::after(filter, start.as_ref())?, limit as i64).await?;
-    Ok(Page { has_marks: true, ..rows::page(filter, limit, &rows)? })
+    Ok(Page { marks: S::MARKS, ..rows::page(filter, limit, &rows)? })
 }
 
 /// Lists records by `purge_at`. The next page begins at this page's last `purge_at`, because the index does not order

@@ -1,6 +1,10 @@
 //! The default lease, and how long a duplicate waits by default.
 
-use support::{calls::id, charges::post_to, prelude::*};
+use support::{
+    calls::id,
+    charges::{crash, post_to},
+    prelude::*,
+};
 use tower_idempotency::{KeySource, Once};
 
 type Layer = IdempotencyLayer<Ledger>;
@@ -27,7 +31,7 @@ async fn times(new: fn(Ledger) -> Layer, options: Options) -> (u64, u64) {
 
 #[tokio::test(start_paused = true)]
 async fn the_lease_is_180_s_only_where_a_takeover_repeats_plain_work() {
-    let plain: [(Options, _); 8] = [
+    let plain: [(Options, _); 10] = [
         (|layer| layer, (30, 0)),
         (|layer| layer.on_abandoned(OnAbandoned::Refuse), (30, 0)),
         (|layer| layer.on_abandoned(OnAbandoned::ask(async |_| Verdict::Rerun)), (30, 0)),
@@ -38,7 +42,9 @@ async fn the_lease_is_180_s_only_where_a_takeover_repeats_plain_work() {
         ),
         (|layer| layer.recommended(), (30, 25)),
         (|layer| layer.recommended().on_abandoned(OnAbandoned::Rerun), (180, 25)),
-        (|layer| layer.resumable().on_abandoned(OnAbandoned::Rerun), (30, 35)),
+        (|layer| layer.resumable().on_abandoned(OnAbandoned::Rerun), (20, 25)),
+        (|layer| layer.resumable(), (20, 25)),
+        (|layer| layer.resumable().on_abandoned(OnAbandoned::Refuse), (30, 35)),
     ];
     for (number, (options, expected)) in plain.into_iter().enumerate() {
         assert_eq!(times(Layer::new, options).await, expected, "row {number}");
@@ -58,4 +64,17 @@ async fn the_lease_of_a_once_is_180_s_unless_it_is_resumable() {
         charges.runs.reach(1).await;
         assert_eq!(lease(&store).await, expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_crash_the_first_retry_of_a_resumable_request_finishes_within_30_s() {
+    let store = Arc::new(MemoryStore::new());
+    fn resumable<S: Store>(store: S) -> IdempotencyLayer<S> {
+        IdempotencyLayer::new(store).resumable().scope(|_| Some("tenant".into()))
+    }
+    crash(&store, |link, charges| post_to(&pay(&charges, &resumable(link)), &[], "{}")).await;
+    let start = Instant::now();
+    let retry = post_to(&pay(&Charges::free(), &resumable(store)), &[], "{}").await;
+    assert_eq!(retry.status, 201);
+    assert!(start.elapsed() < Duration::from_secs(22), "{:?}", start.elapsed());
 }

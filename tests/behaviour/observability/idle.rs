@@ -55,8 +55,13 @@ async fn the_metrics_are_updated_each_minute_without_a_call_of_the_store() {
         let mut names = updates.0.lock().unwrap().clone();
         names.sort();
         names.dedup();
-        let expected =
-            ["half_done_oldest_seconds", "half_done_records", "half_done_stuck_records", "purged_records_total"];
+        let expected = [
+            "blocked_records",
+            "half_done_oldest_seconds",
+            "half_done_records",
+            "half_done_stuck_records",
+            "purged_records_total",
+        ];
         assert_eq!(names, expected.map(|name| format!("idempotency_{name}")));
     }
 }

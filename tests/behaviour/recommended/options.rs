@@ -41,7 +41,7 @@ async fn a_duplicate_waits_for_25_s_or_in_resumable_mode_for_longer_than_the_lea
     let cases: [(Options, u64); 5] = [
         (|layer| layer, 25),
         (|layer| layer.lease(Duration::from_secs(60)), 25),
-        (|layer| layer.resumable(), 35),
+        (|layer| layer.resumable(), 25),
         (|layer| layer.resumable().lease(Duration::from_secs(60)), 65),
         (|layer| layer.wait(Duration::from_secs(2)), 2),
     ];
@@ -63,7 +63,7 @@ async fn in_resumable_mode_a_duplicate_outlasts_a_crash() {
     let layer = recommended(IdempotencyLayer::new(store.clone()), &Sessions::default()).resumable();
     assert_eq!(fate(&layer, true, 500).await, "interrupted");
     let record = store.lookup(&id("anna", "500")).await.unwrap().unwrap();
-    let lease = Lease { term: Duration::from_secs(30), unsettled: Duration::MAX };
+    let lease = Lease { term: Duration::from_secs(20), unsettled: Duration::MAX };
     let dead = Claim::new(Token::random(), record.fingerprint, lease).replacing(record.token);
     assert!(matches!(store.claim(&id("anna", "500"), &dead).await, Ok(Claimed::Acquired { .. })));
     let finish = async |attempt: Attempt| step(&attempt, "charge", &Runs::default()).await;

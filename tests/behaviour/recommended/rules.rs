@@ -98,9 +98,9 @@ fn each_set_up_and_preset_changes_these_rules_and_no_other() {
     let recommended = "wait: Some(25s); expects_durable_store: true; keeps_half_done: true; searches: true; \
         needs_scope: true; resumes_after_failure: true; allows_corrections: true";
     let resumable = "is_resumable: true; mode: Resumable; enforces_shape: true; run_timeout: Some(1800s); \
-        wait: Some(35s); at_most_once: false";
+        lease: 20s; stream_patience: 20s; at_most_once: false; plain_mark: Obeys";
     let recover = "recovered: [Kind; keeps_half_done: true; searches: true; searches_unused: true";
-    let at_least_once = "at_most_once: false; lease: 180s";
+    let at_least_once = "at_most_once: false; plain_mark: Ignores; lease: 180s";
     let webhook = "methods: [POST,PUT,PATCH,DELETE]; key_source: Json(; scope: Head(; fingerprint: Nothing; \
         retention: 3024000s; wait: Some(10s); deliveries: Some(; final_statuses: Only2xx; \
         rejection_format: ProblemOrSuccess";

@@ -75,7 +75,7 @@ async fn a_plain_request_whose_lambda_function_times_out_ends_as_unknown_and_doe
 
 #[tokio::test(start_paused = true)]
 async fn after_a_lambda_function_times_out_a_retry_resumes_or_reruns_it_only_if_the_layer_says_so() {
-    assert_eq!(retries(Layer::resumable).await, (vec![(0, "in flight"), (30, "a second run")], 2));
+    assert_eq!(retries(Layer::resumable).await, (vec![(0, "in flight"), (20, "a second run")], 2));
     let reruns = |layer: Layer| layer.on_abandoned(OnAbandoned::Rerun);
     assert_eq!(retries(reruns).await, (vec![(0, "in flight"), (180, "a second run")], 2));
 }

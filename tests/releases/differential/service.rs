@@ -24,7 +24,7 @@ pub(crate) const SCOPE: &str = "shop";
 /// The scope of a layer that keeps records of its own around the one that is tested.
 pub(crate) const OUTER_SCOPE: &str = "proxy";
 
-/// The pauses of a script are made for this lease, so it also replaces the longer default for reruns.
+/// The pauses of a script are made for this lease, so it also replaces the defaults for reruns and resumable work.
 pub(crate) const LEASE: Duration = Duration::from_secs(30);
 
 pub(crate) type App = BoxCloneSyncService<Request<Body>, Response<Body>, &'static str>;
@@ -191,7 +191,7 @@ impl Setup {
         let layer = match self.mode {
             Mode::Bare => layer,
             Mode::Recommended => layer.recommended(),
-            Mode::Resumable => layer.resumable(),
+            Mode::Resumable => layer.resumable().lease(LEASE),
         };
         let layer = match self.scope {
             ScopeSource::Missing if self.mode == Mode::Bare && self.front == Front::Layer => layer,

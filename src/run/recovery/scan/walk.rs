@@ -9,7 +9,7 @@ use crate::{
     random::random_uuid,
     store::{
         Cursor, Filter, Inspect, StoreError, Summary,
-        search::{MARKED, Part},
+        search::{MARKED, Marks, Part},
     },
     timeout::with_timeout,
 };
@@ -29,6 +29,13 @@ const SLOW_REST: Duration = Duration::from_secs(60);
 /// ten million take a day.
 const SLOW_PASS: Duration = Duration::from_secs(6 * 60 * 60);
 
+/// How old the records of the first pass over the new ones may be. Another instance that has backed off may not have
+/// read those of its last hour when it is stopped.
+const FIRST_NEW: Duration = Duration::from_secs(2 * 60 * 60);
+
+/// How far the passes over the new records overlap, because a claim and a listing take time.
+const OVERLAP: Duration = Duration::from_secs(5);
+
 /// A page is skipped after this many failures.
 const TRIES: u32 = 3;
 
@@ -41,7 +48,23 @@ pub(super) enum List {
     /// The records of a SQL store that are kept longer than responses, which is how version 0.1.3 keeps partially
     /// completed work.
     KeptLonger,
+    /// The records that were claimed under this retention since the previous pass, as soon as their first lease has
+    /// ended. PostgreSQL has not marked a plain run that crashed before a renewal, but its `purge_at` shows its age.
+    New {
+        retention: Duration,
+    },
     All,
+}
+
+/// The options of the engines that a walk depends on.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Times {
+    /// The time between the starts of two passes.
+    pub(super) pause: Duration,
+    /// The longest retention.
+    pub(super) retention: Duration,
+    /// The longest lease.
+    pub(super) lease: Duration,
 }
 
 /// The position in a list.
@@ -53,11 +76,13 @@ pub(super) struct Walk {
     /// Counts the passes over the list.
     pub(super) pass: u64,
     /// Whether the store has the lists of a SQL store.
-    pub(super) has_marks: bool,
+    has_marks: bool,
     next: Next,
     /// Whether this pass has skipped records.
     has_skipped: bool,
     begun: Instant,
+    /// When the last complete pass began.
+    covered: Option<Instant>,
     pages: u32,
     failures: u32,
 }
@@ -74,6 +99,7 @@ pub(super) struct Read {
     pub(super) records: Vec<Summary>,
     /// Whether it ends a pass over the whole list.
     pub(super) ends_pass: bool,
+    pub(super) marks: Marks,
 }
 
 impl Walk {
@@ -81,7 +107,18 @@ impl Walk {
         let now = Instant::now();
         let has_marks = list != List::All;
         let next = Next::First;
-        Self { list, due: now, pass: 0, has_marks, next, has_skipped: false, begun: now, pages: 0, failures: 0 }
+        Self {
+            list,
+            due: now,
+            pass: 0,
+            has_marks,
+            next,
+            has_skipped: false,
+            begun: now,
+            covered: None,
+            pages: 0,
+            failures: 0,
+        }
     }
 
     /// Ends the pause between two passes.
@@ -96,13 +133,13 @@ impl Walk {
         (self.list == List::Marked || !self.has_marks) && self.begun >= time
     }
 
-    /// Reads the next page. Passes begin `pause` apart, and responses are kept for at most `retention`.
+    /// Reads the next page.
     pub(super) async fn read(
         &mut self,
         (store, warnings): (&dyn Inspect, &Throttle),
-        pause: Duration,
-        retention: Duration,
+        times: Times,
     ) -> Result<Read, StoreError> {
+        let pause = times.pause;
         let start = Instant::now();
         if let Next::First = self.next {
             self.pass += 1;
@@ -111,13 +148,13 @@ impl Walk {
             self.has_skipped = false;
         }
         let after = if let Next::After(cursor) = &self.next { Some(cursor) } else { None };
-        let mut filter = Filter::new().abandoned().part(self.part(retention));
+        let mut filter = Filter::new().abandoned().part(self.part(times));
         filter.for_recovery = true;
         let listed = with_timeout(warnings, || PAGE_TIMEOUT, "list", store.list(&filter, after, PAGE)).await;
         let page = listed.inspect_err(|_| self.fail(pause))?;
         self.pages = self.pages.saturating_add(1);
         self.failures = 0;
-        self.has_marks |= page.has_marks;
+        self.has_marks |= page.marks != Marks::None;
         self.due = rest_after(start);
         let ends_pass = page.next.is_none() && !self.has_skipped;
         match page.next {
@@ -126,7 +163,7 @@ impl Walk {
             Some(_) if self.list == List::All && (self.pass, self.pages) == (1, 1) => self.skip(),
             Some(cursor) => {
                 self.next = Next::After(cursor);
-                if self.has_marks && self.list != List::Marked {
+                if self.has_marks && matches!(self.list, List::All | List::KeptLonger) {
                     self.due = self.due.max(start + SLOW_REST.min(SLOW_PASS / self.pages));
                 }
             }
@@ -134,16 +171,22 @@ impl Walk {
                 self.next = Next::First;
                 if ends_pass {
                     self.due = self.due.max(self.begun + pause);
+                    self.covered = Some(self.begun);
                 }
             }
         }
-        Ok(Read { records: page.records, ends_pass })
+        Ok(Read { records: page.records, ends_pass, marks: page.marks })
     }
 
-    fn part(&self, retention: Duration) -> Part {
+    fn part(&self, Times { retention, lease, .. }: Times) -> Part {
         match (self.list, &self.next) {
             (List::Marked, _) => Part::PurgedIn(MARKED),
             (List::KeptLonger, _) => Part::PurgedIn(retention..Duration::MAX),
+            (List::New { retention }, _) => {
+                let youngest = self.begun.elapsed() + lease;
+                let oldest = self.covered.map_or(youngest + FIRST_NEW, |begun| begun.elapsed() + lease + OVERLAP);
+                Part::PurgedIn(retention.saturating_sub(oldest)..retention.saturating_sub(youngest))
+            }
             (List::All, Next::Anywhere) => {
                 // The other bits of a UUID are not all random.
                 let (high, low) = random_uuid().as_u64_pair();

@@ -1,0 +1,67 @@
+//! Abandoned records without steps or commits: the scan reports a blocked key, and finally deletes the record.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{
+    engines::Engines,
+    findings::{Examined, Finding},
+    stuck::keep,
+};
+use crate::{
+    observe::Event,
+    run::{admin::settle::Settled, rules::admission::Silence, state::coordinator::Coordinator},
+    store::{
+        Record, RecordId,
+        search::{Kept, LATE_RETRIES, Marks},
+    },
+};
+
+/// An abandoned record without work.
+pub(super) struct Empty<'a> {
+    pub(super) id: &'a RecordId,
+    pub(super) record: &'a Record,
+    /// The time since its lease has ended.
+    pub(super) since: Duration,
+    /// Exists if plain mode blocks its key.
+    pub(super) silence: Option<Silence>,
+}
+
+impl Empty<'_> {
+    pub(super) async fn examine(
+        &self,
+        engine: &Coordinator,
+        engines: &Engines,
+        finding: &Finding,
+        marks: Marks,
+    ) -> Examined {
+        let Self { id, record, since, silence } = *self;
+        // A later attempt would have changed the lifetime.
+        let kept = (record.attempt == finding.summary.attempt).then(|| Kept::of(&finding.summary));
+        let kept_for = match kept {
+            // The record does not show its layer's retention. A custom store may also represent "forever" as a century.
+            Some(Kept::UntilFinished) => engines.rerun_retention().map(|retention| retention.max(LATE_RETRIES)),
+            kept => kept.and_then(Kept::without_work),
+        };
+        if kept_for.is_some_and(|time| since >= time) && matches!(engine.release(id, record).await, Ok(Settled::Done)) {
+            return Examined::Settled;
+        }
+        match silence {
+            None => return Examined::Settled,
+            Some(Silence::MayBeAlive) => return Examined::Open,
+            Some(Silence::Final) => {}
+        }
+        if !matches!(finding.state, Examined::Unaccounted { token, .. } if token == record.token) {
+            let expires_in = kept_for.map_or(finding.expiry_without_work(), |time| time.saturating_sub(since));
+            engine.warnings.emit(&Event::KeyBlocked(id, expires_in));
+            // Writing the lifetime again marks the record, so that instances that start later find it too.
+            if let (Marks::AtRenewal, Some(Kept::WithoutWork(_)), Some(time)) = (marks, kept, kept_for)
+                && !finding.is_marked()
+            {
+                let _ = keep(engine, id, record.token, Kept::mark_without_work(time)).await;
+            }
+        }
+        Examined::Unaccounted { token: record.token, read_at: Instant::now() }
+    }
+}
