@@ -5,6 +5,7 @@ mod ports;
 /// The program `idempotency`, as an operator runs it.
 mod cli {
     mod blocked;
+    mod blocked_in_bulk;
     mod commands;
     mod corrections;
     mod costs;

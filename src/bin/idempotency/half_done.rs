@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tower_idempotency::{
     Scope,
     listing::{self, Entry, LookedUp, Stage},
-    store::{Inspect, RecordId, State, StoredStep, Summary},
+    store::{Inspect, Record, RecordId, State, StoredStep, Summary},
 };
 
 use crate::{failure::Failure, output, quote::word};
@@ -95,6 +95,21 @@ impl HalfDone {
         document["unfinished"] = steps_at(Stage::InDoubt, self.entries.as_deref());
         document["settled"] = steps_at(Stage::Settled, self.entries.as_deref());
         document
+    }
+}
+
+/// Returns whether an abandoned record has a step or a receipt, or cannot be read.
+pub(crate) async fn may_have_work(store: &dyn Inspect, id: &RecordId, record: &Record) -> Result<bool, Failure> {
+    let is_harmless = |entries: Vec<Entry>| entries.iter().all(|entry| entry.stage.is_harmless());
+    if !listing::has_empty_list(record) && !listing::entries(id, record, &[]).is_ok_and(is_harmless) {
+        return Ok(true);
+    }
+    if !store.keeps_receipts().await? {
+        return Ok(false);
+    }
+    match store.receipts(id, record.token).await {
+        Err(error) if error.is_damaged() => Ok(true),
+        receipts => Ok(receipts?.is_none_or(|receipts| !receipts.is_empty())),
     }
 }
 

@@ -4,6 +4,7 @@ mod apply;
 mod confirm;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 mod connect;
+mod details;
 mod dry_run;
 #[cfg(feature = "encryption")]
 mod encryption;
@@ -18,6 +19,7 @@ mod outcome;
 mod output;
 mod quote;
 mod read;
+mod response_json;
 mod resume;
 mod sealing;
 mod settle;

@@ -92,6 +92,21 @@ pub(crate) async fn check_encryption(backend: &Backend, scope: &Scope, key: Opti
     outcome
 }
 
+/// Returns whether this record, or else one response in its scope, is encrypted although the CLI does not encrypt, or
+/// the reverse.
+pub(crate) async fn looks_different(backend: &Backend, id: &RecordId) -> Result<bool, Failure> {
+    const NEIGHBOURS: usize = 16;
+    let store = backend.as_stored();
+    let mut stored = contents(store, id).await?;
+    if stored.is_empty() {
+        let page = store.list(&Filter::new().scope(id.scope().clone()).completed(), None, NEIGHBOURS).await?;
+        if let Some(other) = page.records.into_iter().next() {
+            stored = contents(store, &RecordId::new(id.scope().clone(), other.key)).await?;
+        }
+    }
+    Ok(stored.iter().any(|one| one.is_sealed() != backend.with_first_key.is_some()))
+}
+
 /// Returns the response of a record, or else its steps and receipts.
 async fn contents(store: &dyn Inspect, id: &RecordId) -> Result<Vec<StoredResponse>, StoreError> {
     let Some(record) = store.lookup(id).await? else { return Ok(Vec::new()) };

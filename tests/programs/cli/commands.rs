@@ -218,7 +218,8 @@ async fn settles(program: &Program, store: impl Store) {
     assert_eq!(program.json(&show)[0]["steps"], json!([step]));
 
     let body: Vec<u8> = (0..=255).collect();
-    let mut command = program.command(&["settle", "pay-1", "--scope", SCOPE, "--status", "202", "--yes"]);
+    let mut command =
+        program.command(&["settle", "pay-1", "--scope", SCOPE, "--status", "202", "--retention", "1d", "--yes"]);
     command.args(["--header", "content-type: application/x-receipt", "--header", "x-by: a", "--header", "x-by: b"]);
     let mut settling = command.args(["--body", "-"]).stdin(Stdio::piped()).spawn().unwrap();
     settling.stdin.take().unwrap().write_all(&body).unwrap();

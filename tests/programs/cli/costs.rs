@@ -32,7 +32,9 @@ async fn no_command_on_one_key_scans_redis() {
             "settle-step k charge --attempt 2 --result 7",
             "resume k --attempt 3",
         ];
-        for command in commands.into_iter().chain(["show k", "settle k --result 7", "erase k", "forget k"]) {
+        for command in
+            commands.into_iter().chain(["show k", "settle k --result 7 --retention 1d", "erase k", "forget k"])
+        {
             program.says(&Vec::from_iter(command.split(' ')));
             assert_eq!(scans(), 0, "{command} {options:?}");
         }

@@ -295,7 +295,9 @@ async fn a_listing_has_what_it_takes_to_correct_a_settled_step_and_resume_warns_
 async fn a_result_is_json_even_if_a_file_has_its_name() {
     let (program, store, folder) = on_sqlite().await;
     fs::write(folder.path().join("7"), "8").unwrap();
-    for (key, command) in [("a", &["settle-step", "a", "charge", "--attempt", "1"][..]), ("b", &["settle", "b"])] {
+    for (key, command) in
+        [("a", &["settle-step", "a", "charge", "--attempt", "1"][..]), ("b", &["settle", "b", "--retention", "1d"])]
+    {
         charge(store.clone(), key).await;
         let mut command = program.command(&[command, &["--scope", "shop", "--yes", "--result", "7"]].concat());
         let output = command.current_dir(folder.path()).output().unwrap();

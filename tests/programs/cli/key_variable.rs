@@ -62,7 +62,8 @@ async fn keyed_records_are_listed_settled_shown_and_erased_with_the_keys_in_the_
     succeeds(&program, &pasted, &settle_step);
     assert_eq!(charge(&store, &rotated, "new").await.text(), "ch_1");
 
-    let settle = ["settle", "old", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"];
+    let settle =
+        ["settle", "old", "--scope", SCOPE, "--status", "201", "--body", "charged", "--retention", "1d", "--yes"];
     succeeds(&program, &pasted, &settle);
     assert_eq!(charge(&store, &rotated, "old").await.text(), "charged");
     // The response is encrypted with the first key of the list.
@@ -99,7 +100,8 @@ async fn a_malformed_variable_stops_only_the_commands_that_would_use_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_variable_of_another_service_writes_nothing_that_this_one_cannot_read() {
-    let settle = ["settle", "k", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"];
+    let settle =
+        ["settle", "k", "--scope", SCOPE, "--status", "201", "--body", "charged", "--retention", "1d", "--yes"];
     let (plain, store, _folder) = on_sqlite().await;
     assert_eq!(Service::start(store).await.charge("k").await.status, 504);
     let (encrypted, store, _folder) = on_sqlite().await;
@@ -116,7 +118,11 @@ async fn the_variable_does_not_encrypt_the_record_of_a_plain_job_on_the_same_tab
     let (program, store, folder) = on_sqlite().await;
     charge(&store, OLD, "open").await;
     charge(&store, OLD, "done").await;
-    succeeds(&program, OLD, &["settle", "done", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"]);
+    succeeds(
+        &program,
+        OLD,
+        &["settle", "done", "--scope", SCOPE, "--status", "201", "--body", "charged", "--retention", "1d", "--yes"],
+    );
     let once = Once::new(store).recommended().store_timeout(PATIENCE);
     let pay = async |attempt: Attempt| attempt.step("pay", async |_| Err::<u32, _>("timeout")).await;
     once.key("payroll", "may").run(pay).await.unwrap_err();
@@ -126,9 +132,12 @@ async fn the_variable_does_not_encrypt_the_record_of_a_plain_job_on_the_same_tab
 
     let settle_step = ["settle-step", "may", "pay", "--result", "1"];
     let options = ["--scope", "payroll", "--attempt", "1", "--yes"];
-    for command in
-        [&settle_step[..], &["retract-step", "may", "pay"], &["resume", "may"], &["settle", "may", "--result", "1"]]
-    {
+    for command in [
+        &settle_step[..],
+        &["retract-step", "may", "pay"],
+        &["resume", "may"],
+        &["settle", "may", "--result", "1", "--retention", "1d"],
+    ] {
         let ran = run(&program, OLD, &[command, &options].concat());
         assert!(ran.code == Some(2) && ran.error.contains(VARIABLE), "{command:?}: {ran:?}");
     }
@@ -154,7 +163,11 @@ async fn keys_are_read_with_quotes_line_breaks_and_byte_order_marks() {
     let wrong_first =
         run(&program, &format!("{OLD}\n{NEW}"), &["resume", "k", "--scope", SCOPE, "--attempt", "1", "--yes"]);
     assert!(wrong_first.code == Some(2) && wrong_first.error.contains("first key"), "{wrong_first:?}");
-    succeeds(&program, NEW, &["settle", "k", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"]);
+    succeeds(
+        &program,
+        NEW,
+        &["settle", "k", "--scope", SCOPE, "--status", "201", "--body", "charged", "--retention", "1d", "--yes"],
+    );
 
     let file = folder.path().join("key");
     let flag = format!("--encryption-key=2:{}", file.display());

@@ -172,7 +172,7 @@ async fn fail_in_the_charge(jobs: &Once) {
 
 const ON_ABANDONED_KEYS: [&[&str]; 5] = [
     &["release", "k"],
-    &["settle", "k", "--result", "null"],
+    &["settle", "k", "--result", "null", "--retention", "1d"],
     &["resume", "k", "--attempt", "1"],
     &["settle-step", "k", "charge", "--attempt", "1", "--result", "null"],
     &["retract-step", "k", "charge", "--attempt", "1"],
@@ -185,7 +185,7 @@ async fn no_destructive_command_takes_an_empty_reply_for_a_yes() {
     for arguments in ON_ABANDONED_KEYS {
         assert_changes_nothing((&program, &store), arguments, async {}, "").await;
     }
-    program.says(&["settle", "k", "--result", "null", "--yes"]);
+    program.says(&["settle", "k", "--result", "null", "--retention", "1d", "--yes"]);
     for arguments in [&["erase", "k"][..], &["erase", "--all", "--scope", ""], &["forget", "k"], &["purge"]] {
         assert_changes_nothing((&program, &store), arguments, async {}, "").await;
     }

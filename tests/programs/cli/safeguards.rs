@@ -59,7 +59,7 @@ async fn a_result_that_once_cannot_read_is_not_stored() {
             program.refuses(&["settle", key, "--status", "200", "--yes", "--body", body], 2, &["JSON"]);
             program.refuses(&["settle", key, "--yes", "--result", body], 2, &["JSON"]);
         }
-        program.says(&["settle", key, "--yes", "--result", "\"ch_7\""]);
+        program.says(&["settle", key, "--yes", "--result", "\"ch_7\"", "--retention", "1d"]);
         assert_eq!(run().await.unwrap(), Ran::Earlier("ch_7".to_owned()));
     }
 }
@@ -139,7 +139,7 @@ async fn a_settled_record_lives_as_long_as_it_would_have_unless_a_retention_is_g
     let (program, store, folder) = on_sqlite().await;
     for (scope, policy, more, expected) in [
         ("rerun", OnAbandoned::Rerun, &[][..], 13 * DAY..=15 * DAY),
-        ("refuse", OnAbandoned::Refuse, &[], 10_000 * DAY..=Duration::MAX),
+        ("refuse", OnAbandoned::Refuse, &["--retention", "100years"], 10_000 * DAY..=Duration::MAX),
         ("given", OnAbandoned::Refuse, &["--retention", "2days"], DAY..=2 * DAY),
     ] {
         let once = Once::from(IdempotencyLayer::new(Arc::clone(&store)).retention(14 * DAY).on_abandoned(policy));
@@ -166,7 +166,8 @@ async fn keys_are_settled_and_released_after_the_encryption_key_of_their_steps_i
     for key in ["paid", "unpaid"] {
         assert_eq!(Service::start(with(1)).await.charge(key).await.status, 504);
     }
-    let settle = ["settle", "paid", "--scope", SCOPE, "--status", "201", "--body", "charged", "--yes"];
+    let settle =
+        ["settle", "paid", "--scope", SCOPE, "--status", "201", "--body", "charged", "--retention", "1d", "--yes"];
     program.refuses(&settle, 2, &["--encryption-key"]);
     for (number, key) in [(1, "a"), (2, "b")] {
         calls::completed(&with(number), key, calls::claimed(&store, key).await, "{}").await;
@@ -270,7 +271,7 @@ async fn the_steps_of_a_record_show_which_encryption_key_may_settle_it() {
     assert_eq!(service.charge("k").await.status, 504);
     let file = folder.path().join("key");
     let program = program.with(&["--encryption-key", &format!("1:{}", file.display())]);
-    let settle = ["settle", "k", "--scope", SCOPE, "--status", "201", "--yes"];
+    let settle = ["settle", "k", "--scope", SCOPE, "--status", "201", "--retention", "1d", "--yes"];
     fs::write(&file, [2; 32]).unwrap();
     program.refuses(&settle, 2, &["decrypt", "--encryption-key"]);
     fs::write(&file, [1; 32]).unwrap();

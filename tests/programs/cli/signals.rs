@@ -32,7 +32,7 @@ async fn a_signal_lets_the_current_change_finish_and_a_second_one_does_not() {
         ("apply", Signal::SIGINT, false),
         ("apply", Signal::SIGTERM, false),
         ("settle-step a charge --attempt 1 --result 7 --scope shop", Signal::SIGINT, false),
-        ("settle a --result 7 --scope shop", Signal::SIGINT, false),
+        ("settle a --result 7 --retention 1d --scope shop", Signal::SIGINT, false),
         ("apply", Signal::SIGINT, true),
     ] {
         let database = postgres::schema().await;

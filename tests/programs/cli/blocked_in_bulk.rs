@@ -1,0 +1,199 @@
+//! An operator lists the keys that a crash has blocked and the stored server errors, and resolves the former with
+//! `apply`.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    Router,
+    body::{Body, to_bytes},
+    http::{Request, StatusCode},
+    routing::post,
+};
+use serde_json::Value;
+use support::{mysql, postgres, redis_server, sockets::PATIENCE};
+use tower::ServiceExt;
+use tower_idempotency::{
+    Attempt, EncryptedStore, EncryptionKeys, IdempotencyLayer, MySqlStore, OnAbandoned, PostgresStore, RedisStore,
+    Store,
+};
+
+use crate::cli::{
+    commands::on_sqlite,
+    findings::charge,
+    program::{Program, finding, has_all, id, outcomes},
+};
+
+const DAY: f64 = 86_400.0;
+const APPLY: [&str; 4] = ["apply", "--yes", "--retention", "2days"];
+const RELEASE: &str = r#""action": "release""#;
+
+type Layer = IdempotencyLayer<Arc<dyn Store>>;
+
+fn recommended(store: impl Store) -> Layer {
+    let layer = IdempotencyLayer::new(Arc::new(store) as Arc<dyn Store>);
+    layer.recommended().scope(|_| Some("shop".into())).store_timeout(PATIENCE)
+}
+
+/// Sends a request whose handler decides something, and then responds with this status, or else panics. Returns the
+/// status, the content type and the body.
+async fn send(layer: &Layer, key: &str, status: Option<u16>) -> Option<String> {
+    let handler = async move |attempt: Attempt| {
+        attempt.decide("price", async || Ok::<_, ()>(7)).await.unwrap();
+        StatusCode::from_u16(status.unwrap_or_else(|| std::panic::resume_unwind(Box::new(())))).unwrap()
+    };
+    let app = Router::new().route("/", post(handler)).route_layer(layer.clone());
+    let request = Request::post("/").header("idempotency-key", key).body(Body::empty()).unwrap();
+    let (head, body) = tokio::spawn(app.oneshot(request)).await.ok()?.unwrap().into_parts();
+    let kind = head.headers.get("content-type").map_or("-", |kind| kind.to_str().unwrap());
+    Some(format!("{} {kind} {}", head.status.as_u16(), str::from_utf8(&to_bytes(body, 9999).await.unwrap()).unwrap()))
+}
+
+/// Blocks these keys, and returns their listed lines in the same order.
+async fn block<const N: usize>(program: &Program, layer: &Layer, keys: [&str; N]) -> [Value; N] {
+    for key in keys {
+        assert_eq!(send(layer, key, None).await, None);
+    }
+    let listed = program.json(&["list", "--status", "abandoned"]);
+    keys.map(|key| listed.iter().find(|line| line["key"] == key).unwrap().clone())
+}
+
+fn settle(listed: &Value, response: &str) -> String {
+    finding(listed, &format!(r#""action": "settle", "response": {response}"#))
+}
+
+fn days(listed: &Value) -> Option<f64> {
+    listed["expires_in_seconds"].as_f64().map(|seconds| (seconds / DAY).round())
+}
+
+async fn resolves_in_bulk(program: &Program, store: impl Store) {
+    // Redis has no tables, and refuses this.
+    program.run(&["migrate", "--receipts"]);
+    let layer = recommended(store);
+    let [paid, unpaid] = block(program, &layer, ["paid", "unpaid"]).await;
+    for (key, status) in [("failed", 500), ("declined", 402), ("done", 201)] {
+        send(&layer, key, Some(status)).await;
+    }
+    let errors = program.json(&["list", "--server-errors"]);
+    assert_eq!(Vec::from_iter(errors.iter().map(|line| &line["key"])), ["failed"]);
+    assert_eq!(days(&paid), Some(7.0));
+    assert_eq!(days(&program.json(&["stats"])[0]["oldest_abandoned"]), Some(7.0));
+    assert!(program.says(&["list", "--status", "abandoned"]).contains(" 6days23h "));
+
+    let file = settle(&paid, r#"{"status": 201, "body": {"id": 18446744073709551617}}"#) + &finding(&unpaid, RELEASE);
+    let dry_run = program.feed(&[&APPLY[..], &["--dry-run"]].concat(), &file);
+    assert!(dry_run.code == Some(0) && has_all(&dry_run.out, &["1 released", "1 settled"]), "{dry_run:?}");
+    for expected in [[2, 0, 0, 0, 0], [0, 2, 0, 0, 0]] {
+        let ran = program.feed(&APPLY, &file);
+        assert_eq!((ran.code, outcomes(&ran.error)), (Some(0), expected), "{ran:?}");
+    }
+    let replay = send(&layer, "paid", Some(200)).await.unwrap();
+    assert_eq!(replay, r#"201 application/json {"id": 18446744073709551617}"#);
+    assert_eq!(program.json(&["list"]).iter().find(|line| line["key"] == "paid").and_then(days), Some(2.0));
+
+    // The released key runs again, and is blocked again as attempt 1, so the old finding says nothing about it.
+    block(program, &layer, ["unpaid"]).await;
+    assert_eq!(outcomes(&program.feed(&APPLY, &file).error), [0, 1, 1, 0, 0]);
+    assert!(send(&layer, "unpaid", Some(200)).await.unwrap().contains("outcome-unknown"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn apply_releases_and_settles_blocked_keys_on_each_store() {
+    let (program, store, _folder) = on_sqlite().await;
+    resolves_in_bulk(&program, store).await;
+    let database = postgres::Server::shared().database().await;
+    resolves_in_bulk(&Program::on(database.url()), PostgresStore::new(database.pool(4).await)).await;
+    let database = mysql::Server::shared().database().await;
+    resolves_in_bulk(&Program::on(database.url()), MySqlStore::new(database.pool(4).await)).await;
+    let server = redis_server::Server::start(&["--appendonly", "yes"]);
+    resolves_in_bulk(&Program::on(&server.url()), RedisStore::new(server.connect().await)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_listing_shows_a_longer_retention_and_settle_keeps_it() {
+    let (program, store, _folder) = on_sqlite().await;
+    let layer = recommended(store.clone()).retention(Duration::from_secs(30 * 86_400));
+    let [listed] = block(&program, &layer, ["k"]).await;
+    assert_eq!(days(&listed), Some(30.0));
+    program.says(&["settle", "k", "--scope", "shop", "--status", "201", "--yes"]);
+    assert_eq!(days(&program.json(&["list"])[0]), Some(30.0));
+
+    // Partially completed work is kept until it is finished.
+    charge(store, "with a step").await;
+    assert_eq!(program.json(&["list"])[1]["expires_in_seconds"], Value::Null);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settle_and_apply_ask_for_a_retention_only_if_the_record_has_no_expiry() {
+    let (program, store, _folder) = on_sqlite().await;
+    let default = IdempotencyLayer::new(store.clone()).scope(|_| Some("shop".into())).store_timeout(PATIENCE);
+    let [kept] = block(&program, &recommended(store).on_abandoned(OnAbandoned::Refuse), ["kept"]).await;
+    let [expiring] = block(&program, &default, ["expiring"]).await;
+
+    program.refuses(&["settle", "kept", "--scope", "shop", "--status", "201", "--yes"], 2, &["--retention"]);
+    let file = settle(&kept, r#"{"status": 201}"#) + &settle(&expiring, r#"{"status": 201}"#);
+    for option in ["--dry-run", "--yes"] {
+        let ran = program.feed(&["apply", option], &file);
+        assert_eq!((ran.code, outcomes(&ran.error)), (Some(2), [1, 0, 0, 1, 0]), "{ran:?}");
+        assert!(has_all(&ran.out, &["line 1: invalid", "--retention"]), "{ran:?}");
+    }
+    assert_eq!(days(&program.json(&["list", "--status", "completed"])[0]), Some(1.0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_is_read_as_people_write_it_or_its_line_names_the_mistake() {
+    let (program, store, _folder) = on_sqlite().await;
+    let layer = recommended(store);
+    for (key, headers) in [
+        ("lines", r#"["Content-Type: text/x"]"#),
+        ("object", r#"{"content-type": "text/x"}"#),
+        ("pairs", r#"[["content-type", "text/x"]]"#),
+    ] {
+        let [listed] = block(&program, &layer, [key]).await;
+        let line = settle(&listed, &format!(r#"{{"status": "201", "headers": {headers}, "body": "@\u00e9"}}"#));
+        assert_eq!(program.feed(&APPLY, &line).code, Some(0), "{key}");
+        assert_eq!(send(&layer, key, Some(200)).await.unwrap(), "201 text/x @é");
+    }
+
+    let [listed] = block(&program, &layer, ["k"]).await;
+    let mut without_id = listed.clone();
+    without_id.as_object_mut().unwrap().remove("attempt_id");
+    for (line, term) in [
+        (finding(&listed, r#""action": "settle""#), "`response`"),
+        (finding(&listed, r#""action": "release", "response": {"status": 201}"#), "`response`"),
+        (finding(&without_id, RELEASE), "`attempt_id`"),
+        (settle(&listed, r#"{"status": 99}"#), "`status`"),
+        (settle(&listed, r#"{"status": 201, "status": 500}"#), "twice"),
+        (settle(&listed, r#"{"status": 201, "body": null}"#), "`body`"),
+        (settle(&listed, r#"{"status": 201, "headers": ["a: b\r\nc: d"]}"#), "header"),
+        (settle(&listed, r#"{"status": 201, "headers": ["content-type: application/json"], "body": "x"}"#), "JSON"),
+    ] {
+        let ran = program.feed(&APPLY, &line);
+        assert!(ran.code > Some(1) && ran.out.contains(term), "{line}: {ran:?}");
+    }
+    let both = finding(&listed, RELEASE) + &settle(&listed, r#"{"status": 201}"#);
+    assert!(program.feed(&[&APPLY[..], &["--dry-run"]].concat(), &both).out.contains("contradicts line 1"));
+    assert!(send(&layer, "k", Some(200)).await.unwrap().contains("outcome-unknown"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn apply_neither_releases_nor_settles_a_key_with_steps() {
+    let (program, store, _folder) = on_sqlite().await;
+    charge(store.clone(), "k").await;
+    let listed = program.json(&["list"]).remove(0);
+    let ran = program.feed(&APPLY, &(finding(&listed, RELEASE) + &settle(&listed, r#"{"status": 200, "body": "7"}"#)));
+    assert_eq!((ran.code, outcomes(&ran.error)), (Some(3), [0, 0, 2, 0, 0]), "{ran:?}");
+    assert_eq!(store.lookup(&id("shop", "k")).await.unwrap().unwrap().attempt, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn apply_stores_no_plain_response_for_a_service_that_encrypts_even_after_one_that_does_not() {
+    let (program, store, _folder) = on_sqlite().await;
+    let encrypted = recommended(EncryptedStore::new(store.clone(), EncryptionKeys::new(1, [1; 32])));
+    let encrypted = encrypted.scope(|_| Some("bank".into()));
+    send(&encrypted, "done", Some(201)).await;
+    let [secret] = block(&program, &encrypted, ["secret"]).await;
+    let [plain] = block(&program, &recommended(store), ["plain"]).await;
+    let ran = program.feed(&APPLY, &[plain, secret].map(|listed| settle(&listed, r#"{"status": 201}"#)).concat());
+    assert_eq!(outcomes(&ran.error), [1, 0, 1, 0, 0], "{ran:?}");
+    assert!(send(&encrypted, "secret", Some(200)).await.unwrap().contains("outcome-unknown"));
+}
