@@ -90,8 +90,7 @@ async fn navigate(shop: &Instance, preset: &str, path: &str, cart: &str, form: S
 async fn the_previous_release_and_this_version_read_each_others_forms() {
     for store in STORES {
         let database = Database::empty(store).await;
-        let [old, new] =
-            [&released("shop"), SHOP].map(|it| Instance::start(it, &[&database.url(), "--migrate", "--bytes"]));
+        let [old, new] = [&released("shop"), SHOP].map(|it| Instance::start(it, &[&database.url(), "--migrate"]));
         let [old, lenient, strict] = [(&old, "form-preset"), (&new, "form-preset"), (&new, "strict-form")];
         for (writer, reader, other_amount) in
             [(old, lenient, 201), (lenient, old, 201), (strict, old, 201), (old, strict, 400), (strict, lenient, 201)]

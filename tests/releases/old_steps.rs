@@ -3,8 +3,8 @@
 
 use super::{
     dumps::{Database, STORES},
-    orders::{Order, assert_replays, describe, report},
-    program::{Instance, SHOP, built_release, released},
+    orders::{Order, Responses, assert_replays, describe, report},
+    program::{Instance, SHOP, read_golden},
 };
 
 /// The options of the first attempt, and where it fails or is killed.
@@ -21,26 +21,19 @@ const CASES: [(&str, &str); 9] = [
     ("stacked resumable receipts", "after-commit"),
 ];
 
+/// The dumps have one record for each case, and `debits.json` has the key that its first attempt gave the gateway.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
-async fn a_plain_or_a_resumable_layer_finishes_the_plain_and_stacked_steps_of_the_previous_release() {
-    assert_eq!(built_release(), "0.2.0", "no later release writes such records");
+async fn a_plain_or_a_resumable_layer_finishes_the_plain_and_stacked_steps_of_0_2_0() {
+    let keys: Responses = serde_json::from_str(&read_golden("0.2.0", "debits.json")).unwrap();
     for (store, mode) in STORES.iter().flat_map(|store| [(store, "plain"), (store, "resumable")]) {
         let has_receipts = *store != "redis";
         let cases = CASES.into_iter().filter(|(options, _)| has_receipts || !options.contains("receipts"));
-        let database = Database::empty(store).await;
-        let old = start(&released("shop"), &database);
-        let mut sent = Vec::new();
-        for (options, ending) in cases {
-            let order = Order::new(&with_shared_options(options), ending);
-            let key = if ending == "step-fails" { report(&order.first(&old).await) } else { order.leave_running(&old) };
-            sent.push((order, options, key));
-        }
-        drop(old);
-
+        let database = Database::load(store, &read_golden("0.2.0", &format!("debits-{store}.dump"))).await;
         let new = start(SHOP, &database);
         let mut debits = Vec::new();
-        for (order, options, first_key) in sent {
+        for (options, ending) in cases {
+            let order = Order::new(&with_shared_options(options), ending);
+            let first_key = &keys[&order.key()];
             let context = format!("{mode}: {}", order.key());
             if options.contains("stacked") {
                 assert_eq!(order.retry(&new, &[]).await.problem(), "unguarded", "{context}");
@@ -50,7 +43,7 @@ async fn a_plain_or_a_resumable_layer_finishes_the_plain_and_stacked_steps_of_th
             let failed = order.retry(&new, &[("x-options", &alone), ("x-ending", "step-fails")]).await;
             assert_eq!(failed.status, 503, "{context}: {failed:?}");
             let key = report(&failed);
-            assert!(first_key.is_empty() || key == first_key, "{context}: {first_key} has become {key}");
+            assert!(first_key.is_empty() || key == *first_key, "{context}: {first_key} has become {key}");
 
             let last = order.retry(&new, &[("x-options", &alone)]).await;
             let debited_by = if options.contains("receipts") { "first" } else { "nobody" };

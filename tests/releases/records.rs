@@ -179,7 +179,7 @@ async fn a_takeover_sends_the_same_step_keys_whichever_release_has_written_the_r
 }
 
 /// Each version finishes the runs that the other one interrupted after steps, items and receipts. Both compare
-/// bytes where 0.1 did.
+/// bytes by default, because 0.2.0 does not recognize the fingerprint of a multipart form with unsorted names.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
 async fn the_previous_release_shares_a_store_in_both_directions() {

@@ -1,6 +1,4 @@
 //! Checks what `CHANGELOG.md` says about rolling back, by running the previous release.
-//!
-//! Today's shop compares bytes where 0.1 did, as a service does that deploys gradually.
 
 use std::process::Command;
 
@@ -203,29 +201,7 @@ async fn the_previous_release_shares_a_table_with_keyed_fingerprints_and_no_step
     }
 }
 
-/// The last two have fingerprints that this version keys by default.
 const SCOPED: [&str; 4] = ["scoped", "scoped recommended", "scoped encrypted", "scoped encrypted recommended"];
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
-async fn with_a_scope_the_previous_release_shares_responses_and_step_keys_whatever_the_domain() {
-    for store in STORES {
-        let (_database, new, old) = both_versions(store).await;
-        let shops = [new.behind_proxy(), old.behind_proxy()];
-        for (options, first) in SCOPED.into_iter().flat_map(|options| [(options, 0), (options, 1)]) {
-            let (one, other) = (&shops[first], &shops[1 - first]);
-            let order = Order::new(&format!("{options} steps {first}"), "interrupted");
-            let steps = report(&order.first(one).await).replace("first run 1", "");
-            assert_eq!(
-                report(&order.retry(other, &[("x-ending", "interrupted")]).await),
-                format!("retry run 2{steps}")
-            );
-            let last = order.retry(one, &[]).await;
-            assert_eq!(report(&last), format!("retry run 3{steps}"));
-            assert_replays(order.retry(other, &[]).await, &describe(last));
-        }
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
@@ -254,7 +230,7 @@ async fn the_previous_release_reruns_a_record_only_if_its_end_mark_asks_for_that
 }
 
 /// Runs a command of today's CLI that has to succeed without a warning, and returns its output.
-fn cli(database: &Database, arguments: &[&str]) -> String {
+pub(super) fn cli(database: &Database, arguments: &[&str]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
     let output = command.env("IDEMPOTENCY_STORE", database.url()).args(arguments).output().unwrap();
     assert!(output.status.success() && output.stderr.is_empty(), "{arguments:?}: {output:?}");
@@ -268,7 +244,7 @@ async fn both_versions(store: &str) -> (Database, Instance, Instance) {
 }
 
 fn start(program: &str, database: &Database) -> Instance {
-    Instance::start(program, &[&database.url(), "--migrate", "--receipts", "--check", "--bytes"])
+    Instance::start(program, &[&database.url(), "--migrate", "--receipts", "--check"])
 }
 
 async fn assert_booked_once(database: &Database, orders: &[Order]) {
