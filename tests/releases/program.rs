@@ -12,7 +12,7 @@ pub(super) const SHOP: &str = env!("CARGO_BIN_EXE_shop");
 
 /// The next version and its folder in `tests/golden`, if it has a new stored format. Its line in `versions.txt` replaces
 /// this.
-const UNRELEASED: Option<Release> = Some(Release { version: "0.3.0", golden: Some("0.3.0") });
+const UNRELEASED: Option<Release> = None;
 
 /// A process that serves HTTP. It is killed as by `kill -9` when this is dropped.
 pub(super) struct Instance {
