@@ -148,7 +148,7 @@ async fn a_purge_finishes_its_batch_after_its_once_is_dropped() {
     let store = Arc::new(Faulty::new(MemoryStore::new()));
     let second = Duration::from_secs(1);
     Once::new(Arc::clone(&store)).without_purge().retention(second).key("jobs", "old").run(number).await.unwrap();
-    sleep(2 * second).await;
+    // The old record expires only after the next claim, because a claim may remove expired records too.
     store.fail_next(Operation::Purge, Fault::DelayBefore(2 * second));
     Once::new(Arc::clone(&store)).key("jobs", "new").run(move |_| sleep(second).map(Ok::<_, ()>)).await.unwrap();
     assert_eq!(store.inner().len(), 2);
