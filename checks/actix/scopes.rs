@@ -96,10 +96,37 @@ async fn a_slow_panicking_or_cancelled_extractor_holds_no_key() {
 }
 
 #[actix_web::test]
-async fn a_request_without_a_key_is_authenticated_only_if_it_is_guarded() {
+async fn a_caller_whom_it_rejects_cannot_reach_the_handler_by_omitting_the_key() {
+    let by_function = layer().scope_async(async |head| match head.headers.contains_key("authorization") {
+        true => Ok(Scope::new("anna")),
+        false => Err(http::Response::builder().status(401).body(String::new()).unwrap()),
+    });
+    for inner in [recommended(MemoryStore::new()), by_function] {
+        let (inner, outer) = (inner.request_limit(1), layer().guard_keyless());
+        let server = serve(move |app| {
+            let echo = |path| web::resource(path).to(async |body: String| body).wrap(inner.clone());
+            app.service(echo("/")).service(echo("/stacked").wrap(outer.clone()));
+        });
+        for path in ["/", "/stacked"] {
+            assert_eq!(server.post(path, "", "10").await.status, 401, "{path}");
+            assert_eq!(server.post(path, ANNA, "10").await.body, "10", "{path}");
+        }
+    }
+}
+
+#[actix_web::test]
+async fn a_request_without_a_key_is_still_served_during_a_shutdown() {
     let layer = recommended(MemoryStore::new());
-    assert_eq!(guarded(&layer, async || "public").post("/", "", "").await.body, "public");
-    let server = guarded(&layer.guard_keyless(), whose);
+    let server = guarded(&layer, async || "served");
+    assert_eq!(layer.actix_shutdown(PATIENCE).await, 0);
+    assert_eq!(server.post("/", ANNA, "").await.body, "served");
+    assert_eq!(server.post("/", "", "").await.status, 401);
+    assert_eq!(server.post("/", &format!("{KEY}{ANNA}"), "").await.status, 503);
+}
+
+#[actix_web::test]
+async fn it_scopes_keyless_requests() {
+    let server = guarded(&recommended(MemoryStore::new()).guard_keyless(), whose);
     assert_eq!(server.post("/", "", "").await.body, "log in again");
     for _ in 0..2 {
         let response = server.post("/", ANNA, "10").await;

@@ -116,14 +116,14 @@ pub(crate) enum RejectionFormat {
 pub(crate) struct KeyEcho(Option<HeaderValue>);
 
 impl Rules {
-    /// Returns whether a request has a key, needs one, or has to be read to find out.
-    pub(crate) fn guards(&self, method: &str, path: &str, has_header: impl Fn(&HeaderName) -> bool) -> bool {
-        self.methods.iter().any(|guarded| guarded == method)
-            && (self.require_key
-                || self.guard_keyless
-                || self.identifies_by_body()
-                || self.key_headers.iter().any(has_header))
-            && !self.exempts(path)
+    /// Returns whether the layer guards requests with this method and path, provided that they have a key.
+    pub(crate) fn covers(&self, method: &str, path: &str) -> bool {
+        self.methods.iter().any(|guarded| guarded == method) && !self.exempts(path)
+    }
+
+    /// Returns whether a covered request has a key, needs one, or has to be read to find out.
+    pub(crate) fn may_have_key(&self, has_header: impl Fn(&HeaderName) -> bool) -> bool {
+        self.require_key || self.guard_keyless || self.identifies_by_body() || self.key_headers.iter().any(has_header)
     }
 
     /// Returns whether requests to this path pass, although their method is guarded.

@@ -28,9 +28,10 @@ impl<S: Store> IdempotencyLayer<S> {
     /// the user ID 7 becomes `Scope::new("7")`. If the extractor fails, the client gets the extractor's error, and no
     /// record is read or written. To check a permission too, use a tuple of extractors.
     ///
-    /// The layer calls the extractor before every run and every replay, as with [`scope_async`](Self::scope_async). If
-    /// your handler also takes the extractor, it runs twice. When the layer calls it, the extractor sees no request
-    /// body, and only the application data and path parameters that exist at the place where you call `wrap`.
+    /// The layer calls the extractor for every request with a guarded method, with or without a key, as with
+    /// [`scope_async`](Self::scope_async). If your handler also takes the extractor, it runs twice. When the layer
+    /// calls it, the extractor sees no request body, and only the application data and path parameters that exist at
+    /// the place where you call `wrap`.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {

@@ -38,6 +38,18 @@ type Extract = dyn Fn(&actix_web::HttpRequest) -> futures_util::future::LocalBox
 pub(crate) struct CallerScope(pub(crate) Scope);
 
 impl ScopeSource {
+    /// Returns whether the function is the application's own check, which rejects a caller with its own response.
+    pub(crate) fn authenticates(&self) -> bool {
+        match self {
+            Self::Head(_) => false,
+            Self::Async(_) => true,
+            #[cfg(feature = "actix-web")]
+            Self::ActixRequest(_) => false,
+            #[cfg(feature = "actix-web")]
+            Self::ActixExtractor(_) => true,
+        }
+    }
+
     /// Returns the scope of a request. An async function has run before.
     pub(crate) fn of(&self, head: &Parts) -> Result<Scope, Rejection> {
         let scope = match self {

@@ -53,11 +53,13 @@ async fn the_ignored_options_of_an_inner_layer_are_reported_unless_it_rejects_th
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_inner_layer_that_finds_no_key_does_not_authenticate_the_request() {
+async fn an_inner_layer_that_finds_no_key_still_authenticates_the_request() {
     for (inner, status) in [(inner(), 200), (inner().resumable(), 500)] {
-        let rejecting = inner.scope_async(async |_| Err(reply(Response::builder().status(403), "")));
-        assert_eq!(send(succeeding(), rejecting.clone(), Method::POST, "/").await, status);
-        assert_eq!(send(succeeding(), rejecting.require_key(), Method::POST, "/").await, 403);
+        let rejecting = inner.clone().scope_async(async |_| Err(reply(Response::builder().status(403), "")));
+        assert_eq!(send(succeeding(), rejecting.clone(), Method::POST, "/").await, 403);
+        assert_eq!(send(succeeding(), rejecting, Method::PUT, "/").await, 200);
+        let accepting = inner.scope_async(async |_| Ok::<_, Response<Reply>>("tenant".into()));
+        assert_eq!(send(succeeding(), accepting, Method::POST, "/").await, status);
     }
 }
 

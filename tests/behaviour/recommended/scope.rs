@@ -2,14 +2,21 @@
 
 use std::{convert::Infallible, future::pending, task::Poll};
 
-use axum::{Extension, body::Body, extract::FromRequestParts, response::Response};
+use axum::{
+    Extension,
+    body::Body,
+    extract::FromRequestParts,
+    middleware::{Next, from_fn},
+    response::Response,
+    routing::any,
+};
 use bytes::Bytes;
-use futures_util::stream;
-use http::request::Parts;
+use futures_util::{FutureExt, StreamExt, stream};
+use http::{Method, Request, request::Parts};
 use support::sockets::{Http, keyed, serve};
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_idempotency::{
-    KeySource, KeyStatus, Scope,
+    KeySource, KeyStatus, RunToEndLayer, Scope,
     testing::{Faulty, Operation},
 };
 
@@ -98,9 +105,61 @@ async fn it_scopes_keyless_requests_and_keys_in_the_body() {
 }
 
 #[tokio::test]
-async fn a_request_that_is_not_guarded_passes_without_it() {
-    let app = Router::new().route("/", post("signed up")).route_layer(in_memory());
-    assert_eq!(send(&app, request("nobody.expired").body(ORDER.into()).unwrap()).await.text(), "signed up");
+async fn a_caller_whom_it_rejects_cannot_reach_the_handler_by_omitting_the_key() {
+    let (store, layer) = watched();
+    let rejecting = layer.clone().scope_async(async |_| Err(StatusCode::UNAUTHORIZED.into_response()));
+    let keyless_outer = IdempotencyLayer::new(MemoryStore::new()).guard_keyless();
+    let runs = Runs::default();
+    let counted = runs.clone();
+    let routes = Router::new().route("/", any(async move || counted.count().to_string()));
+    for (name, app) in [
+        ("an extractor", routes.clone().route_layer(layer.clone())),
+        ("an async function", routes.clone().route_layer(rejecting)),
+        ("resumable", routes.clone().route_layer(layer.clone().resumable().without_search())),
+        ("within a layer that makes up a key", routes.route_layer(layer).layer(keyless_outer)),
+    ] {
+        for method in [Method::POST, Method::PATCH] {
+            let answer = send(&app, request("anna.expired").method(method).body(ORDER.into()).unwrap()).await;
+            assert_eq!((answer.status.as_u16(), runs.total()), (401, 0), "{name}");
+        }
+    }
+    assert_eq!(store.calls(Operation::Claim), 0);
+}
+
+#[tokio::test]
+async fn a_request_without_a_key_that_it_accepts_is_neither_buffered_nor_recorded() {
+    let (store, layer) = watched();
+    let handler = async |body: Body| body.into_data_stream().next().await.unwrap().unwrap();
+    let app = Router::new().route("/", post(handler)).route_layer(layer.request_limit(1));
+    let endless = stream::iter([Ok::<_, Infallible>("start")]).chain(stream::pending());
+    assert_eq!(send(&app, request("anna.1").body(Body::from_stream(endless)).unwrap()).await.text(), "start");
+    assert_eq!(store.calls(Operation::Claim), 0);
+}
+
+#[tokio::test]
+async fn a_method_or_a_path_that_is_not_guarded_passes_without_it() {
+    let app = Router::new().fallback(async || "public").layer(in_memory().grpc());
+    for (method, path) in [(Method::GET, "/"), (Method::PUT, "/"), (Method::POST, "/grpc.health.v1.Health/Check")] {
+        let request = request("nobody.expired").method(method).uri(path).body(Body::empty()).unwrap();
+        assert_eq!(send(&app, request).await.text(), "public");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn middleware_outlives_a_disconnect_if_only_an_inner_layer_finds_a_key() {
+    let finished = Runs::default();
+    let counted = finished.clone();
+    let middleware = from_fn(move |request: Request<Body>, next: Next| {
+        let counted = counted.clone();
+        next.run(request).inspect(move |_| _ = counted.count())
+    });
+    let inner = IdempotencyLayer::new(MemoryStore::new()).key_headers([http::header::ETAG]);
+    let routes = Router::new().route("/", post(async || tokio::time::sleep(Duration::from_secs(2)).await));
+    let app = routes.layer(inner.clone()).layer(in_memory()).layer(middleware).layer(RunToEndLayer);
+    let sent = send(&app, request("anna.1").header("etag", "k").body(Body::empty()).unwrap());
+    tokio::time::timeout(Duration::from_secs(1), sent).await.unwrap_err();
+    assert_eq!(inner.drain(PATIENCE).await, 0);
+    eventually(|| finished.total() == 1).await;
 }
 
 #[tokio::test]

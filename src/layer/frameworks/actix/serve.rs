@@ -21,7 +21,7 @@ use crate::{
     layer::{
         body::Body,
         config::shared::Shared,
-        guard::guard,
+        guard::{entry::Entry, guard},
         outcome::Outcome,
         request::{
             scope::{CallerScope, ScopeSource},
@@ -34,24 +34,25 @@ use crate::{
     task::MustFinish,
 };
 
-/// Handles a request that has a key or needs one.
+/// Handles a request that does not bypass the layer.
 pub(super) async fn serve(
     shared: Arc<Shared>,
     inner: Rc<dyn InnerService>,
     mut request: ServiceRequest,
+    entry: Entry,
     must_finish: MustFinish,
 ) -> Result<ServiceResponse, Error> {
     let mut head = match convert::request_head(request.request()) {
         Ok(head) => head,
         Err(error) => return Ok(request.error_response(ErrorBadRequest(error))),
     };
-    if let Some(rejection) = rejection_at_shutdown(&shared, RequestInfo::of(&shared.rules, &head.method, &head.headers))
-    {
+    let info = RequestInfo::of(&shared.rules, &head.method, &head.headers);
+    if let Some(rejection) = rejection_at_shutdown(&shared, entry, info) {
         return Ok(request.into_response(convert::to_actix(rejection)));
     }
     let mut echo = shared.rules.echo(&head.headers);
     let upload = Upload::take(&mut request);
-    match if shared.defers_to_outer_layer(&head) { Ok(None) } else { caller(&shared, request.request()).await } {
+    match caller(&shared, request.request()).await {
         Ok(None) => {}
         Ok(Some(scope)) => drop(head.extensions.insert(CallerScope(scope))),
         Err(error) => {
@@ -67,9 +68,10 @@ pub(super) async fn serve(
     // A run timeout drops the request with its handler. Keep a spare, because outer middleware only sees a response
     // that has a request.
     let spare = shared.engine.policy.run_timeout.map(|_| request.head().clone());
-    let handler = Handler { shared: &shared, inner: &*inner, request: Some(request).into(), result: None.into() };
+    let handler =
+        Handler { shared: &shared, inner: &*inner, entry, request: Some(request).into(), result: None.into() };
     let exchange = Box::pin(ActixExchange::new(&handler, upload));
-    let response = guard(Arc::clone(&shared), exchange, head, must_finish).await?;
+    let response = guard(Arc::clone(&shared), exchange, head, entry, must_finish).await?;
     let mut response = echo.add_to(response.map(|content| Body::new(content, identity)));
     let origin = Origin::take(response.headers_mut());
     let is_from_handler = response.extensions().get::<FromHandler>().is_some();
