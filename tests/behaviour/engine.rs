@@ -58,6 +58,7 @@ mod unresolved {
 mod responses {
     mod grpc;
     mod outcomes;
+    mod server_errors;
     mod streams;
     mod withheld;
 }

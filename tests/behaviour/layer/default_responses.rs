@@ -26,8 +26,8 @@ async fn a_401_is_not_stored_so_a_retry_with_a_new_token_runs() {
 }
 
 #[tokio::test]
-async fn a_401_or_a_500_after_a_step_is_stored() {
-    for code in [401, 500] {
+async fn a_401_after_a_step_is_stored_but_a_500_is_not() {
+    for (code, runs) in [(401, 1), (500, 2)] {
         let rows = Runs::default();
         let own = rows.clone();
         let order = async move |attempt: Attempt| {
@@ -35,7 +35,7 @@ async fn a_401_or_a_500_after_a_step_is_stored() {
             own.count();
             status(code)
         };
-        assert_eq!((send(&with_steps(), order).await, rows.total()), ([code; 2], 1));
+        assert_eq!((send(&with_steps(), order).await, rows.total()), ([code; 2], runs));
     }
 }
 

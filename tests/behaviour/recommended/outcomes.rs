@@ -33,10 +33,12 @@ async fn after_a_step_a_failure_is_an_interruption_and_a_refusal_is_final() {
 }
 
 #[tokio::test]
-async fn a_layer_that_is_not_recommended_stores_an_invalid_request_and_a_failure_after_a_step() {
-    for (has_step, status) in [(false, 403), (false, 422), (true, 408), (true, 500)] {
+async fn a_layer_that_is_not_recommended_stores_an_invalid_request_but_no_failure_after_a_step() {
+    for (has_step, status, expected) in
+        [(false, 403, "stored"), (false, 422, "stored"), (true, 408, "interrupted"), (true, 500, "interrupted")]
+    {
         let layer = IdempotencyLayer::new(MemoryStore::new()).scope(|_| Some("anna".into()));
-        assert_eq!(fate(&layer, has_step, status).await, "stored");
+        assert_eq!(fate(&layer, has_step, status).await, expected);
     }
 }
 

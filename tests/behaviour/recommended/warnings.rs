@@ -34,7 +34,7 @@ async fn an_error_over_the_steps_of_an_earlier_attempt_is_logged() {
     let (log, _guard) = Log::start();
     let handler = async |attempt: Attempt| {
         step(&attempt, "charge", &Runs::default()).await;
-        if attempt.is_rerun() { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::SERVICE_UNAVAILABLE }
+        if attempt.is_rerun() { StatusCode::NOT_FOUND } else { StatusCode::SERVICE_UNAVAILABLE }
     };
     let app = Router::new().route("/", post(handler)).route_layer(with_steps(plain()));
     for warnings in [0, 1] {

@@ -165,12 +165,9 @@ fn a_list_beyond_the_limit_of_steps_finishes_with_a_key_for_each_item() {
 }
 
 #[tokio::test]
-async fn a_catch_all_500_between_two_steps_is_final_unless_server_errors_interrupt() {
+async fn a_catch_all_500_between_two_steps_is_final_only_if_the_outcome_function_says_so() {
     let rerunning = || IdempotencyLayer::new(MemoryStore::new()).on_abandoned(OnAbandoned::Rerun);
-    let advised = rerunning().outcome(|response| {
-        if response.status.is_server_error() { Outcome::Interrupted } else { Outcome::of(response) }
-    });
-    for (layer, retry, charges) in [(rerunning(), 500, 1), (advised, 201, 2)] {
+    for (layer, retry, charges) in [(rerunning(), 201, 2), (rerunning().outcome(|_| Outcome::Done), 500, 1)] {
         let gateway = Gateway::default();
         let own = gateway.clone();
         let handler = post(async move |attempt: Attempt| {
