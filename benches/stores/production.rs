@@ -31,7 +31,7 @@ const UNPROTECTED: &str = "without protection";
 const BY_HAND: &str = "the baseline";
 const PEER: &str = "the crate idempotent";
 const LAYER: &str = "this layer, with recommended and scope_from";
-const ENCRYPTED: &str = "the same with encryption and keyed_fingerprint";
+const ENCRYPTED: &str = "the same with encryption";
 
 const LIMIT: usize = 2 << 20;
 const DAY: u32 = 86_400;
@@ -85,7 +85,7 @@ pub async fn open(url: &str, pool: u32, number: usize, work: Work) -> Outcome<Me
 fn guard(route: MethodRouter, store: impl Store, name: &str) -> MethodRouter {
     if name == ENCRYPTED {
         let store = EncryptedStore::new(store, EncryptionKeys::new(1, [7; 32]));
-        route.layer(recommended(store).keyed_fingerprint())
+        route.layer(recommended(store))
     } else {
         route.layer(recommended(store))
     }

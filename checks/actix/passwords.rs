@@ -76,7 +76,7 @@ async fn a_keyed_fingerprint_matches_a_retry_after_a_rotation_and_no_other_passw
     let (log, _guard) = Log::start();
     let store = Arc::new(MemoryStore::new());
     let send = async |keys, form: [(&str, &str); 2]| {
-        let layer = IdempotencyLayer::new(EncryptedStore::new(store.clone(), keys)).recommended().keyed_fingerprint();
+        let layer = IdempotencyLayer::new(EncryptedStore::new(store.clone(), keys)).recommended();
         let app = App::new().route("/users", web::post().to(async || "token"));
         let app = test::init_service(app.wrap(layer.scope(|_| Some("anna".into())))).await;
         let request = test::TestRequest::post().uri("/users").insert_header(("idempotency-key", "k")).set_form(form);

@@ -26,9 +26,10 @@ use cipher::RecordCipher;
 
 /// A store wrapper that encrypts responses and the results of steps before the inner store saves them.
 ///
-/// Use it if your responses contain tokens or personal data, or if your requests contain passwords. A layer on this
-/// store also keys its fingerprints, so that nobody can guess a password against them. A resumable layer does that only
-/// if you call [`keyed_fingerprint`](crate::IdempotencyLayer::keyed_fingerprint).
+/// Use it if your responses contain tokens or personal data, or if your requests contain passwords. A layer or a `Once`
+/// on this store also *keys* its fingerprints: it stores an HMAC of each request or input instead of a hash, so that
+/// nobody who reads the store can test a guessed password. A wrapper of your own around this store has to forward
+/// [`fingerprint_keys`](Store::fingerprint_keys).
 ///
 /// Each response is encrypted with XChaCha20-Poly1305 and a random 192-bit nonce. There is no counter to maintain, so
 /// any number of instances can share an encryption key. The ciphertext is bound to its scope, idempotency key and
@@ -44,11 +45,13 @@ use cipher::RecordCipher;
 /// # What it does not hide
 ///
 /// These values are not encrypted: the scope, the idempotency key, the status, the attempt number, the timestamps, the
-/// response's length, the number of steps and the fingerprint. Unless the fingerprint is keyed, an attacker who guesses
-/// the whole request can confirm the guess. A request's body is never stored, with or without this wrapper. With write
-/// access to the database, an attacker can still delete records and forge claims. The ciphertext is not bound to the
-/// fingerprint, so that attacker can also replace a fingerprint with that of their own request. On a route without
-/// authentication, they then get the decrypted response as a replay.
+/// response's length and the number of steps. A request's body is never stored, with or without this wrapper. But if
+/// a webhook's ID lacks a part, its idempotency key is a hash of its body, so a reader can confirm a guess of that whole
+/// body. That key cannot depend on an encryption key, because the event would run again after a rotation.
+///
+/// With write access to the database, an attacker can still delete records and forge claims. The ciphertext is not
+/// bound to the fingerprint, so that attacker can also replace a fingerprint with that of their own request. On a route
+/// without authentication, they then get the decrypted response as a replay.
 ///
 /// # Keys and rotation
 ///

@@ -27,8 +27,6 @@ pub(crate) struct Options {
     pub(crate) key_syntax: Option<KeySyntax>,
     pub(crate) require_key: bool,
     pub(crate) guard_keyless: bool,
-    /// The number of the store's current key, if the option is on and the store encrypts.
-    pub(crate) keyed_fingerprint: Option<u32>,
     pub(crate) request_limit: Option<usize>,
     pub(crate) response_time: Option<Duration>,
     pub(crate) stream_grace_period: Option<Duration>,

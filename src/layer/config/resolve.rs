@@ -64,9 +64,7 @@ fn rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Duration) -> 
         }
     }
     let fingerprint = fingerprint.cloned().unwrap_or_default();
-    let current_key = engine.store.fingerprint_keys().and_then(|keys| keys.current());
-    // The step keys of resumable work must survive a lost record, so by default they do not depend on an encryption key.
-    let encryption_key = options.keyed_fingerprint.or(current_key.filter(|_| set_up < SetUp::Resumable));
+    let is_encrypted = engine.store.fingerprint_keys().is_some_and(|keys| keys.current().is_some());
 
     let mut never_replay = vec![SET_COOKIE];
     let mut wants_cookies = false;
@@ -95,9 +93,8 @@ fn rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Duration) -> 
         guard_keyless: options.guard_keyless,
         scope: by_rank.iter().find_map(|said| said.scope.clone()),
         needs_scope: is_recommended,
-        // A constant hides nothing, and a key would only make its step keys change at each rotation.
-        keyed_fingerprint: encryption_key.filter(|_| !fingerprint.is_constant()),
         fingerprint,
+        is_encrypted,
         request_limit: options.request_limit.or(preset.request_limit).unwrap_or(REQUEST_LIMIT),
         response_time: options.response_time.unwrap_or(response_time),
         stream_patience,
@@ -109,7 +106,7 @@ fn rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Duration) -> 
         profile: options.profile.unwrap_or(Profile::Default),
         rejection_response: options.rejection_response.clone(),
         warns_of_replaced_scope: own.scope.is_none() && preset.replaced.scope.is_some() && earlier.scope.is_some(),
-        warns_of_cookies: !wants_cookies && current_key.is_none() && !never_replay.contains(&SET_COOKIE),
+        warns_of_cookies: !wants_cookies && !is_encrypted && !never_replay.contains(&SET_COOKIE),
         warns_of_lost_cookies: drops_cookies_by_default,
         never_replay,
         protocol: preset.protocol,

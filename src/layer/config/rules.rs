@@ -37,8 +37,8 @@ pub(crate) struct Rules {
     pub(crate) scope: Option<ScopeSource>,
     pub(crate) needs_scope: bool,
     pub(crate) fingerprint: Fingerprinter,
-    /// The number of the key for new fingerprints.
-    pub(crate) keyed_fingerprint: Option<u32>,
+    /// Whether the store encrypts new records, so their fingerprints are keyed.
+    pub(crate) is_encrypted: bool,
     pub(crate) request_limit: usize,
     pub(crate) response_time: Duration,
     /// How long a stream waits for a client that has stopped reading.

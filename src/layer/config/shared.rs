@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::{
-    fingerprint::Fingerprint,
     layer::config::{
         options::Options,
         resolve::{resolve, run_options},
@@ -12,7 +11,7 @@ use crate::{
     },
     observe,
     run::{Engine, EngineHandle},
-    store::{RecordId, Store, TransactionalStore},
+    store::{Store, TransactionalStore},
 };
 
 #[derive(Debug, Clone)]
@@ -56,11 +55,6 @@ impl Shared {
         let (rules, policy, recovery) = resolve(&self.options, &self.engine);
         self.rules = rules;
         self.engine = self.engine.with_policy(policy, recovery, run_options(&self.options).needs_scan());
-    }
-
-    /// Keys a fingerprint, if the store has a key with this number.
-    pub(crate) fn keyed(&self, number: u32, id: &RecordId, plain: Fingerprint) -> Option<Fingerprint> {
-        self.engine.store.fingerprint_keys()?.keyed(number, id, plain)
     }
 
     /// Checks the rules, which are final now, and starts the background tasks.

@@ -22,7 +22,6 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("scope_async", "no scope"),
     ("scope_cookie", "no scope"),
     ("fingerprint", FINGERPRINT),
-    ("keyed_fingerprint", "on with an EncryptedStore"),
     ("request_limit", "2 MiB"),
     ("response_limit", "1 MiB"),
     ("response_time", "5 s"),
@@ -144,7 +143,6 @@ fn every_documented_default_is_the_real_one() {
             (_, "no scope" | "all requests share one scope") if defaults.contains(" scope: None") => continue,
             ("recover", "none") if defaults.contains(" recovered: []") => continue,
             // This layer's store is not encrypted.
-            ("keyed_fingerprint", "on with an EncryptedStore") => "None",
             (_, "off" | "a request without a key passes through unguarded") => "false",
             (_, "none" | "no limit" | "no wait") | ("outcome", "Outcome::of") => "None",
             ("rejection_response", "problem documents") => "None",

@@ -68,21 +68,19 @@ async fn a_cookie_is_noticed_however_late_and_paths_without_a_pattern_share_one_
 #[tokio::test]
 async fn the_layer_warns_only_if_the_user_has_not_chosen_what_happens_to_cookies() {
     let recommended = || layer().recommended();
-    let keyed = || recommended().keyed_fingerprint();
     let plain_store = EncryptedStore::new(MemoryStore::new(), EncryptionKeys::new(1, [1; 32])).write_plain();
-    let writes_plain = IdempotencyLayer::new(plain_store).keyed_fingerprint();
+    let writes_plain = IdempotencyLayer::new(plain_store);
     for (name, layer, is_replayed, expected) in [
         ("recommended", recommended(), false, Some(LOST)),
         ("resumable", layer().resumable(), false, Some(LOST)),
-        ("keyed", keyed(), false, Some(LOST)),
         ("another header", recommended().never_replay(OTHER), false, Some(LOST)),
         ("not recommended", layer(), false, Some(LOST)),
         ("named", recommended().never_replay(SET_COOKIE), false, None),
         ("listed", layer().never_replay([OTHER, SET_COOKIE]).recommended(), false, None),
-        ("empty list, keyed", keyed().never_replay([]), true, None),
+        ("empty list, recommended", recommended().never_replay([]), true, None),
         ("empty list", layer().never_replay([]), true, None),
         ("empty list, written plain", writes_plain.never_replay([]), true, Some("cookies_replayed")),
-        ("list without it, keyed", keyed().never_replay([OTHER]), false, Some(LOST)),
+        ("list without it, recommended", recommended().never_replay([OTHER]), false, Some(LOST)),
     ] {
         let (log, _guard) = Log::start();
         let app = Router::new().route("/", responding(COOKIE)).route_layer(layer);

@@ -1,4 +1,4 @@
-//! A `Once` recognizes a record whose input is keyed, but creates no such record.
+//! A `Once` keys its input, and finds its records and nested copies under any of its encryption keys, or without one.
 
 use tower_idempotency::{Once, OnceError, OnceKey, Ran, Rejection, StepError};
 
@@ -10,14 +10,9 @@ fn job(store: impl Store, input: &str) -> OnceKey {
 
 /// Returns a store with an interrupted record whose input is keyed with the key 1.
 async fn with_keyed_record(input: &str) -> Fresh {
-    let other = Arc::new(MemoryStore::new());
-    job(other.clone(), input).run(async |_| Ok::<_, ()>(())).await.unwrap();
-    let plain = other.lookup(&id("k")).await.unwrap().unwrap().fingerprint;
     let store = fresh_store();
-    let keyed = encrypted(&store, &[1]).fingerprint_keys().unwrap().keyed(1, &id("k"), plain).unwrap();
-    let claim = Claim::new(Token::random(), keyed, Lease { term: PATIENCE, unsettled: PATIENCE });
-    assert!(matches!(store.claim(&id("k"), &claim).await.unwrap(), Claimed::Acquired { .. }));
-    end_lease_of(&store, &id("k")).await;
+    job(encrypted(&store, &[1]), input).run(async |_| Err::<(), _>(())).await.unwrap_err();
+    assert!(is_keyed(&store, &id("k")).await);
     store
 }
 
@@ -60,28 +55,90 @@ async fn a_job_that_lacks_the_key_of_its_record_is_not_told_that_its_input_diffe
 }
 
 #[tokio::test]
-async fn the_copy_of_a_nested_job_with_a_keyed_input_outlives_its_record() {
-    let store = with_keyed_record("a").await;
-    let deliver = async |result: u8| {
-        let nested = job(encrypted(&store, &[1]), "a");
-        let outer = Once::new(encrypted(&store, &[1])).store_timeout(PATIENCE).key("orders", "7");
-        match outer.run(async move |_| Err::<(), _>(finish(nested, result).await)).await {
-            Err(OnceError::Failed(nested)) => nested,
-            other => panic!("{other:?}"),
-        }
-    };
-    assert!(matches!(deliver(1).await, Ok(Ran::Now(1))));
-    assert!(matches!(deliver(2).await, Ok(Ran::Earlier(1))));
-    let token = store.lookup(&id("k")).await.unwrap().unwrap().token;
-    assert_eq!(store.forget(&id("k"), token).await.unwrap(), Fenced::Applied);
-    assert!(matches!(deliver(3).await, Ok(Ran::Earlier(1))));
+async fn a_job_keeps_the_fingerprint_and_the_step_keys_of_a_record_that_is_not_keyed() {
+    let store = fresh_store();
+    let sent = step_key(job(store.clone(), "a")).await;
+    let encrypting = |input| job(encrypted(&store, &[1]).accept_plain(), input);
+    assert_eq!(step_key(encrypting("a")).await, sent);
+    assert!(matches!(finish(encrypting("b"), 1).await, Err(OnceError::Refused(Rejection::Mismatch))));
     assert!(!is_keyed(&store, &id("k")).await);
 }
 
-/// The previous release would reject the redelivery of such a job as a mismatch, and its consumer would drop it.
 #[tokio::test]
-async fn a_job_creates_no_record_whose_input_is_keyed() {
+async fn a_job_without_an_input_has_the_same_step_keys_under_any_encryption_key() {
+    let job = |store: Arc<dyn Store>| Once::new(store).store_timeout(PATIENCE).key("anna", "k");
+    let sent = step_key(job(Arc::new(encrypted(&fresh_store(), &[1])))).await;
+    assert_eq!(sent, step_key(job(Arc::new(MemoryStore::new()))).await);
+}
+
+/// Runs an attempt of an outer job that pays in a nested one, and returns what the nested job has returned.
+async fn pay(store: &EncryptedStore<Fresh>, input: &str, result: u8) -> Result<Ran<u8>, OnceError<()>> {
+    let nested = job(store.clone(), input);
+    let outer = Once::new(store.clone()).store_timeout(PATIENCE).key("orders", "7");
+    match outer.run(async move |_| Err::<(), _>(finish(nested, result).await)).await {
+        Err(OnceError::Failed(nested)) => nested,
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn expire_nested_record(store: &Fresh) {
+    let token = store.lookup(&id("k")).await.unwrap().unwrap().token;
+    assert_eq!(store.forget(&id("k"), token).await.unwrap(), Fenced::Applied);
+}
+
+/// A store that writes plain gives a copy the key that 0.3.0 gave it.
+#[tokio::test]
+async fn the_copy_of_a_nested_job_outlives_its_record_across_any_change_of_the_encryption() {
+    let stages: [fn(&Fresh) -> EncryptedStore<Fresh>; 3] = [
+        |store| encrypted(store, &[1, 2]).write_plain(),
+        |store| encrypted(store, &[1, 2]).accept_plain(),
+        |store| encrypted(store, &[2, 1]).accept_plain(),
+    ];
+    for (first, second) in stages.iter().flat_map(|first| stages.iter().map(move |second| (first, second))) {
+        let store = fresh_store();
+        assert!(matches!(pay(&first(&store), "a", 1).await, Ok(Ran::Now(1))));
+        expire_nested_record(&store).await;
+        assert!(matches!(pay(&second(&store), "a", 2).await, Ok(Ran::Earlier(1))));
+
+        let once = Once::new(second(&store)).store_timeout(PATIENCE);
+        let nested = once.key("anna", "k").input("a");
+        let finished = once.key("orders", "7").run(async |_| finish(nested, 3).await.map(Ran::into_result)).await;
+        assert!(matches!(finished, Ok(Ran::Now(1))));
+        assert_eq!((once.drain(PATIENCE).await, store.len().await), (0, 2), "a copy or a link is left");
+    }
+}
+
+#[tokio::test]
+async fn the_copy_of_a_nested_job_is_not_the_result_for_another_input() {
     let store = fresh_store();
-    finish(job(encrypted(&store, &[1]), "a"), 1).await.unwrap();
-    assert!(!is_keyed(&store, &id("k")).await);
+    let encrypting = encrypted(&store, &[1]);
+    assert!(matches!(pay(&encrypting, "a", 1).await, Ok(Ran::Now(1))));
+    expire_nested_record(&store).await;
+    assert!(matches!(pay(&encrypting, "b", 2).await, Ok(Ran::Now(2))));
+    assert!(matches!(pay(&encrypting, "b", 3).await, Ok(Ran::Earlier(2))));
+    expire_nested_record(&store).await;
+    assert!(matches!(pay(&encrypting, "a", 4).await, Ok(Ran::Earlier(1))));
+    expire_nested_record(&store).await;
+    assert!(matches!(pay(&encrypting, "b", 5).await, Ok(Ran::Earlier(2))), "the second input has no copy");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_input_does_not_run_again_after_its_retention_either() {
+    let encrypting = encrypted(&Fresh::of("memory"), &[1]);
+    let outer = Once::new(encrypting.clone()).retention(Duration::MAX).key("orders", "7");
+    for (input, is_new) in [("a", true), ("b", true), ("b", false)] {
+        let nested = job(encrypting.clone(), input);
+        let ran = outer.clone().run(async |_| Err::<(), _>(finish(nested, 1).await.unwrap())).await;
+        assert_eq!(matches!(ran, Err(OnceError::Failed(Ran::Now(_)))), is_new, "{input}");
+        tokio::time::advance(Duration::from_secs(30 * 24 * 3600)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_nested_job_does_not_run_again_while_the_encryption_key_of_its_copy_is_missing() {
+    let store = fresh_store();
+    assert!(matches!(pay(&encrypted(&store, &[1]), "a", 1).await, Ok(Ran::Now(1))));
+    expire_nested_record(&store).await;
+    let lacking = pay(&encrypted(&store, &[2]), "a", 2).await;
+    assert!(matches!(lacking, Err(OnceError::Refused(Rejection::StoreUnavailable))), "{lacking:?}");
 }

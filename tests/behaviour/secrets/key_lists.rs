@@ -26,7 +26,7 @@ async fn a_pasted_list_encrypts_with_its_first_key_and_decrypts_with_all() {
         format!("2:\n{NEW},1:\n{OLD}"),
     ] {
         let store = Arc::new(MemoryStore::new());
-        let with = |keys| layer(EncryptedStore::new(store.clone(), keys)).keyed_fingerprint();
+        let with = |keys| layer(EncryptedStore::new(store.clone(), keys));
         let parsed = with(text.parse().unwrap());
         send(&routes, &with(EncryptionKeys::new(1, bytes(OLD))), "old", PASSWORD).await;
         assert!(send(&routes, &parsed, "old", PASSWORD).await.is_replay(), "{text:?}");

@@ -28,17 +28,14 @@ async fn fail_after_a_step(attempt: Attempt) -> Result<(), StatusCode> {
 
 #[tokio::test(start_paused = true)]
 async fn a_layer_names_a_missing_key_a_wrong_key_and_a_missing_wrapper() {
-    let options: [Configure; 2] = [|layer| layer, AnyLayer::keyed_fingerprint];
     for routes in [sign_up(&Runs::default()), Router::new().route("/", post(fail_after_a_step))] {
-        for configure in options {
-            let store = Arc::new(MemoryStore::new());
-            send(&routes, &configure(layer(encrypted(&store, &[1])).resumable()), "k", "{}").await;
-            for (store, cause) in misconfigured(&store) {
-                let (log, _guard) = Log::start();
-                let retry = send(&routes, &layer(store).resumable().without_search(), "k", "{}").await;
-                assert_eq!(retry.problem(), "record-damaged");
-                assert_logged_once(&log, cause);
-            }
+        let store = Arc::new(MemoryStore::new());
+        send(&routes, &layer(encrypted(&store, &[1])).resumable(), "k", "{}").await;
+        for (store, cause) in misconfigured(&store) {
+            let (log, _guard) = Log::start();
+            let retry = send(&routes, &layer(store).resumable().without_search(), "k", "{}").await;
+            assert_eq!(retry.problem(), "record-damaged");
+            assert_logged_once(&log, cause);
         }
     }
 }

@@ -1,6 +1,4 @@
-//! How `keyed_fingerprint` combines with wrappers, presets, stacked layers and missing keys.
-
-use std::panic::{AssertUnwindSafe, catch_unwind};
+//! How keyed fingerprints combine with wrappers, presets, stacked layers and missing keys.
 
 use tower_idempotency::{CachedStore, Fingerprinter, KeySource};
 
@@ -20,7 +18,7 @@ async fn a_retry_gets_its_token_and_another_password_is_rejected_with_any_wrappe
         ("boxed", layer(Box::new(Faulty::new(encrypted(&store, &[1]))))),
     ] {
         let routes = sign_up(&Runs::default());
-        let keyed = layer.clone().recommended().keyed_fingerprint();
+        let keyed = layer.clone().recommended();
         assert_eq!(send(&routes, &keyed, key, PASSWORD).await.status, 201);
         assert!(is_keyed(&store, &id(key)).await, "{key}");
         assert_eq!(log.events(WARNING, &[]), [""; 0]);
@@ -31,7 +29,7 @@ async fn a_retry_gets_its_token_and_another_password_is_rejected_with_any_wrappe
 }
 
 #[tokio::test]
-async fn each_preset_and_fingerprinter_matches_the_same_retries_with_and_without_the_option() {
+async fn each_preset_and_fingerprinter_matches_the_same_retries_across_a_rotation() {
     let part = |cut, name| format!("--{cut}\r\ncontent-disposition: form-data; name=\"{name}\"\r\n\r\nk\r\n");
     let parts = |cut| format!("{}{}--{cut}--\r\n", part(cut, "key"), part(cut, "password"));
     // Each pair is one request in two spellings.
@@ -50,8 +48,7 @@ async fn each_preset_and_fingerprinter_matches_the_same_retries_with_and_without
     ];
     for (name, configure, [first, second]) in configurations {
         let store = Arc::new(MemoryStore::new());
-        let new = || layer(encrypted(&store, &[1]));
-        let layers = [configure(new().keyed_fingerprint()), configure(new()).keyed_fingerprint(), configure(new())];
+        let layers = [[1, 2], [2, 1]].map(|keys| configure(layer(encrypted(&store, &keys))));
         let seen = Arc::new(Mutex::new(Vec::new()));
         let runs = seen.clone();
         let routes = Router::new().route(
@@ -75,20 +72,10 @@ async fn each_preset_and_fingerprinter_matches_the_same_retries_with_and_without
 async fn a_recommended_layer_recognizes_the_keyed_record_of_a_stricter_one_after_a_rotation() {
     let store = fresh_store();
     let routes = sign_up(&Runs::default());
-    send(&routes, &layer(encrypted(&store, &[1])).keyed_fingerprint(), "k", PASSWORD).await;
-    let later = layer(encrypted(&store, &[2, 1])).recommended().keyed_fingerprint();
+    send(&routes, &layer(encrypted(&store, &[1])), "k", PASSWORD).await;
+    let later = layer(encrypted(&store, &[2, 1])).recommended();
     assert!(send(&routes, &later, "k", PASSWORD).await.is_replay());
     assert_eq!(send(&routes, &later, "k", OTHER_PASSWORD).await.problem(), "key-reused");
-}
-
-#[test]
-fn the_option_panics_unless_the_layer_can_reach_an_encrypted_store() {
-    // `Fresh` is a wrapper from another crate.
-    for layer in [layer(MemoryStore::new()), layer(CachedStore::new(MemoryStore::new())), layer(Fresh::of("encrypted"))]
-    {
-        let panic = catch_unwind(AssertUnwindSafe(|| layer.keyed_fingerprint())).unwrap_err();
-        assert!(panic.downcast::<String>().unwrap().contains("EncryptedStore"));
-    }
 }
 
 #[tokio::test]
@@ -96,12 +83,12 @@ async fn while_the_store_writes_plain_an_instance_without_it_can_replay_and_the_
     let (log, _guard) = Log::start();
     let store = fresh_store();
     let routes = sign_up(&Runs::default());
-    let first_stage = layer(encrypted(&store, &[1]).write_plain()).keyed_fingerprint();
+    let first_stage = layer(encrypted(&store, &[1]).write_plain());
     send(&routes, &first_stage, "plain", PASSWORD).await;
-    assert_eq!(log.events(WARNING, &["keyed_fingerprint"]).len(), 1);
+    assert_eq!(log.events(WARNING, &["EncryptedStore"]).len(), 1);
     assert!(send(&routes, &layer(store.clone()), "plain", PASSWORD).await.is_replay());
 
-    let second_stage = layer(encrypted(&store, &[1]).accept_plain()).keyed_fingerprint();
+    let second_stage = layer(encrypted(&store, &[1]).accept_plain());
     assert!(send(&routes, &second_stage, "plain", PASSWORD).await.is_replay());
     send(&routes, &second_stage, "keyed", PASSWORD).await;
     assert!(is_keyed(&store, &id("keyed")).await);
@@ -113,11 +100,11 @@ async fn while_the_store_writes_plain_an_instance_without_it_can_replay_and_the_
 async fn an_instance_that_lacks_the_key_of_a_fingerprint_reports_a_damaged_record_and_runs_nothing() {
     let store = fresh_store();
     let runs = Runs::default();
-    let with = |numbers| layer(encrypted(&store, numbers)).keyed_fingerprint();
+    let with = |numbers| layer(encrypted(&store, numbers));
     let interrupted =
         Router::new().route("/", post_boxed(async |_| (StatusCode::BAD_GATEWAY, Outcome::Interrupted, ())));
     send(&interrupted, &with(&[1]), "k", PASSWORD).await;
-    for lacking in [with(&[2]), layer(encrypted(&store, &[2])), layer(store.clone())] {
+    for lacking in [with(&[2]), layer(store.clone())] {
         let (log, _guard) = Log::start();
         assert_eq!(send(&sign_up(&runs), &lacking, "k", PASSWORD).await.problem(), "record-damaged");
         assert_eq!((log.lines(&["WARN", "damaged"]).len(), log.events("key_reused", &[]).len()), (1, 0));
@@ -136,9 +123,9 @@ async fn an_interrupted_record_can_be_settled_and_released_without_the_key_of_it
     let interrupted =
         Router::new().route("/", post_boxed(async |_| (StatusCode::BAD_GATEWAY, Outcome::Interrupted, ())));
     for key in ["settled", "released"] {
-        send(&interrupted, &layer(encrypted(&store, &[1])).keyed_fingerprint(), key, PASSWORD).await;
+        send(&interrupted, &layer(encrypted(&store, &[1])), key, PASSWORD).await;
     }
-    let later = layer(CachedStore::new(encrypted(&store, &[2]))).keyed_fingerprint();
+    let later = layer(CachedStore::new(encrypted(&store, &[2])));
     assert_eq!(later.settle(&id("settled"), &Response::new(Bytes::new())).await.unwrap(), Settled::Done);
     assert_eq!(send(&interrupted, &later, "settled", PASSWORD).await.problem(), "record-damaged");
     assert_eq!(later.release(&id("released")).await.unwrap(), Settled::Done);
@@ -157,7 +144,7 @@ async fn a_duplicate_that_waits_across_a_rotation_gets_the_response_or_runs_afte
             status
         });
         let routes = Router::new().route("/", slow);
-        let [old, new] = [[1, 2], [2, 1]].map(|keys| layer(encrypted(&store, &keys)).recommended().keyed_fingerprint());
+        let [old, new] = [[1, 2], [2, 1]].map(|keys| layer(encrypted(&store, &keys)).recommended());
         let duplicate = sleep(Duration::from_secs(1)).then(|()| send(&routes, &new, "k", PASSWORD));
         let (first, duplicate) = tokio::join!(send(&routes, &old, "k", PASSWORD), duplicate);
         assert_eq!([first.status, duplicate.status], [first_status, StatusCode::CREATED]);
@@ -169,18 +156,20 @@ async fn a_duplicate_that_waits_across_a_rotation_gets_the_response_or_runs_afte
 }
 
 #[tokio::test]
-async fn of_stacked_layers_the_outer_one_decides_and_an_ignored_option_is_reported() {
+async fn of_stacked_layers_the_outer_one_decides_and_an_ignored_encryption_is_reported() {
     let store = fresh_store();
     for (key, is_outer_keyed, is_inner_keyed) in [("both", true, true), ("outer", true, false), ("inner", false, true)]
     {
         let (log, _guard) = Log::start();
-        let plain = layer(encrypted(&store, &[1])).resumable();
-        let layer = |is_keyed| if is_keyed { plain.clone().keyed_fingerprint() } else { plain.clone() };
+        let layer = |is_keyed| {
+            let store = encrypted(&store, &[1]);
+            layer(if is_keyed { store.accept_plain() } else { store.write_plain() }).resumable()
+        };
         let routes = sign_up(&Runs::default()).layer(layer(is_inner_keyed));
         let outer = layer(is_outer_keyed);
         twice(async || send(&routes, &outer, key, PASSWORD).await).await;
         assert_eq!(is_keyed(&store, &id(key)).await, is_outer_keyed);
-        assert_eq!(log.events("inner_options_ignored", &["keyed_fingerprint"]).len(), usize::from(!is_outer_keyed));
+        assert_eq!(log.events("inner_options_ignored", &["EncryptedStore"]).len(), usize::from(!is_outer_keyed));
     }
 }
 
@@ -198,7 +187,7 @@ async fn in_transactional_mode_the_writes_commit_once_with_an_encrypted_response
         });
         let [old, new] = [[1, 2], [2, 1]].map(|keys| {
             let layer = IdempotencyLayer::transactional(encrypted(&store, &keys)).scope(|_| Some("anna".into()));
-            Router::new().route("/", handler.clone()).layer(layer.store_timeout(PATIENCE).keyed_fingerprint())
+            Router::new().route("/", handler.clone()).layer(layer.store_timeout(PATIENCE))
         });
         assert_eq!(send_as(&old, "k", JSON, PASSWORD).await.status, 502);
         assert_eq!(send_as(&new, "k", JSON, PASSWORD).await.text(), TOKEN);

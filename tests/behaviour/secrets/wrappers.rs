@@ -51,8 +51,6 @@ async fn a_wrapper_that_forwards_the_keys_keeps_fingerprints_keyed() {
     assert!(send(&routes, &wrapped, "before", PASSWORD).await.is_replay());
     assert_eq!(send(&routes, &wrapped, "before", OTHER_PASSWORD).await.problem(), "key-reused");
 
-    for (key, layer) in [("default", wrapped.clone()), ("option", wrapped.keyed_fingerprint())] {
-        assert_eq!(send(&routes, &layer, key, PASSWORD).await.status, 201);
-        assert!(is_keyed(&store, &id(key)).await, "{key}");
-    }
+    assert_eq!(send(&routes, &wrapped, "after", PASSWORD).await.status, 201);
+    assert!(is_keyed(&store, &id("after")).await);
 }

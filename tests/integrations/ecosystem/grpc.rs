@@ -117,7 +117,7 @@ async fn a_call_with_a_keyed_fingerprint_is_replayed_after_a_rotation_and_anothe
     let store = Arc::new(MemoryStore::new());
     let open = async |keys| {
         let layer = IdempotencyLayer::new(EncryptedStore::new(store.clone(), keys)).scope(|_| Some("anna".into()));
-        connect(serve(&charges, layer.recommended().grpc().keyed_fingerprint()).await).await
+        connect(serve(&charges, layer.recommended().grpc()).await).await
     };
     call(&mut open(EncryptionKeys::new(1, [1; 32])).await, keyed("hunter2")).await.unwrap();
     let record = store.lookup(&RecordId::new("anna".into(), IdempotencyKey::new("k").unwrap())).await.unwrap();

@@ -36,7 +36,7 @@ fn succeeds(program: &Program, keys: &str, arguments: &[&str]) -> String {
 /// Sends a request to a keyed service whose gateway times out. The response has the step's key or result.
 async fn charge(store: &Arc<dyn Store>, keys: &str, key: &str) -> Answer {
     let layer = IdempotencyLayer::new(EncryptedStore::new(store.clone(), keys.parse().unwrap()));
-    let layer = layer.scope(|_| Some(SCOPE.into())).store_timeout(PATIENCE).recommended().keyed_fingerprint();
+    let layer = layer.scope(|_| Some(SCOPE.into())).store_timeout(PATIENCE).recommended();
     let layer = layer.on_abandoned(OnAbandoned::Rerun);
     let handler = async |attempt: Attempt| match attempt.step("charge", async |key| Err::<String, _>(key)).await {
         Ok(charge) => (StatusCode::CREATED, charge),

@@ -71,9 +71,9 @@ async fn three_deployments_encrypt_the_table_without_rejecting_a_retry_or_storin
     let runs = Runs::default();
     let deployments = [
         status_only(routes(&runs)).route_layer(old_layer(store.clone())),
-        status_only(routes(&runs)).route_layer(old_layer(encrypted().write_plain()).keyed_fingerprint()),
-        routes(&runs).route_layer(old_layer(encrypted().accept_plain()).keyed_fingerprint()),
-        routes(&runs).route_layer(old_layer(encrypted()).keyed_fingerprint()),
+        status_only(routes(&runs)).route_layer(old_layer(encrypted().write_plain())),
+        routes(&runs).route_layer(old_layer(encrypted().accept_plain())),
+        routes(&runs).route_layer(old_layer(encrypted())),
     ];
     assert_neighbours_agree(&deployments, 2, &runs).await;
     // The second deployment may follow the first at once, so it meets the oldest keys too.
@@ -82,7 +82,7 @@ async fn three_deployments_encrypt_the_table_without_rejecting_a_retry_or_storin
 
     let without_old_fingerprint = routes(&runs).route_layer(anonymous(layer(store.clone())));
     assert_eq!(register(&without_old_fingerprint, "3").await.problem(), "key-reused");
-    let too_early = routes(&runs).route_layer(old_layer(encrypted().write_plain()).keyed_fingerprint());
+    let too_early = routes(&runs).route_layer(old_layer(encrypted().write_plain()));
     register(&too_early, "early").await;
     assert!(holds(&database, TOKEN), "the first deployment still needs `StatusOnly`");
 }
