@@ -17,14 +17,15 @@ use axum::{
     routing::post,
 };
 use bytes::Bytes;
-use futures_util::{future::join_all, stream};
+use futures_util::{FutureExt, future::join_all, stream};
 use support::{
     calls::{DAY, answer, assert_mentions, claimed, id, told, until},
     slow_motion::within,
-    sockets::PATIENCE,
+    sockets::{PATIENCE, Runs},
     sql::SqlPool,
     sqlite::Folder,
 };
+use tokio::{task::JoinSet, time::sleep};
 use tower_idempotency::{
     Attempt, SqliteStore, SqliteTransaction, Store, StoredResponse, TransactionError,
     store::{Committed, StoreTransaction, Token, TransactionalStore},
@@ -225,6 +226,45 @@ async fn prepared(store: &SqliteStore, key: &str) -> (SqliteTransaction, Box<dyn
     let (token, mut extensions) = (claimed(store, key).await, Extensions::new());
     let run = store.prepare(&id(key), token, &mut extensions);
     (extensions.remove().unwrap(), run)
+}
+
+#[tokio::test]
+async fn a_write_of_the_store_passes_a_burst_of_transactions() {
+    const BURST: usize = 200;
+    let folder = Folder::new();
+    let store = folder.store().await;
+    let keys = Vec::from_iter((0..BURST).map(|key| key.to_string()));
+    let begun = Runs::default();
+    let mut burst = JoinSet::new();
+    for (transaction, mut run) in join_all(keys.iter().map(|key| prepared(&store, key))).await {
+        let begun = begun.clone();
+        burst.spawn(async move {
+            drop(transaction.begin().await.unwrap());
+            begun.count();
+            // The handler's work.
+            sleep(Duration::from_millis(20)).await;
+            run.rollback().await;
+        });
+    }
+    begun.reach(2).await;
+    claimed(&store, "plain").await;
+    assert!(begun.total() < BURST / 2, "the claim has waited for {} transactions", begun.total());
+}
+
+#[tokio::test]
+async fn a_write_of_the_store_waits_for_only_one_long_transaction() {
+    let folder = Folder::new();
+    let store = folder.store().await;
+    let (first, mut first_run) = prepared(&store, "first").await;
+    let (second, _second_run) = prepared(&store, "second").await;
+    drop(first.begin().await.unwrap());
+    let waiting = tokio::spawn(async move { drop(second.begin().await.unwrap()) });
+    // The handler's work.
+    let long = sleep(Duration::from_secs(1)).then(|()| first_run.rollback());
+    let claim = sleep(Duration::from_millis(100)).then(|()| claimed(&store, "plain"));
+    // The second transaction stays open once it has begun.
+    tokio::join!(long, claim);
+    waiting.await.unwrap();
 }
 
 #[tokio::test]
