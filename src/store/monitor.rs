@@ -44,14 +44,24 @@ pub(crate) struct Activity {
     /// Whether a built-in store has begun the transaction and has not rolled it back.
     pub(crate) is_open: bool,
     pub(crate) hold: Hold,
-    /// Whether the transaction could not commit because one of the work's statements had failed.
-    pub(crate) is_aborted: bool,
+    pub(crate) refusal: Option<CommitRefusal>,
     /// The token of the run, if it was replaced after the transaction was prepared.
     pub(crate) new_token: Option<Token>,
     pub(crate) stall: Stall,
     has_failed: bool,
     is_misused: bool,
     warnings: Option<Throttle>,
+}
+
+/// Why a working database has refused to commit the transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CommitRefusal {
+    /// The writes violate a deferred constraint.
+    Constraint,
+    /// The transaction conflicts with a concurrent one.
+    Conflict,
+    /// One of the work's statements had failed.
+    FailedStatement,
 }
 
 /// How the open transaction conflicts with other writes to its record.

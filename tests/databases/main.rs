@@ -62,6 +62,7 @@ mod transactions {
     mod postgres_sessions;
     #[cfg(feature = "postgres")]
     mod recovery;
+    mod refused_commits;
     mod rolled_back_steps;
     mod sql;
     #[cfg(feature = "sqlite")]

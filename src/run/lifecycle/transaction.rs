@@ -9,6 +9,7 @@ use std::{
     thread,
 };
 
+use futures_util::FutureExt;
 use http::Extensions;
 
 use super::{
@@ -69,13 +70,10 @@ impl Run {
     /// locked the record.
     pub(in crate::run) async fn commit(&mut self, response: &mut StoredResponse) -> Result<Committed, StoreError> {
         let Some(mut transaction) = self.transaction.take() else { return Ok(Committed::Untouched) };
-        let engine = &self.context.engine;
-        let retention = self.context.engine.retention(&self.context.claim());
-        let mut committed =
-            engine.with_write_timeout(Some(response), "commit", transaction.own.commit(response, retention)).await;
+        let mut committed = self.send_commit(&mut transaction, response).await;
         if committed.as_ref().is_err_and(StoreError::is_rejected) {
             *response = StoredResponse::not_replayable(response.status());
-            committed = engine.with_timeout("commit", transaction.own.commit(response, retention)).await;
+            committed = self.send_commit(&mut transaction, response).await;
         }
         drop(transaction);
         if let Ok(Committed::Applied) = committed {
@@ -83,6 +81,20 @@ impl Run {
             observe::set_outcome(Outcome::Completed);
         }
         committed
+    }
+
+    /// A commit that the database refuses is neither logged nor counted as a failure of the store.
+    async fn send_commit(
+        &self,
+        transaction: &mut Transaction,
+        response: &StoredResponse,
+    ) -> Result<Committed, StoreError> {
+        let run = &self.context;
+        let call = transaction.own.commit(response, run.engine.retention(&run.claim())).map(|reply| match reply {
+            Err(error) if run.commit_refusal().is_none() => Err(error),
+            reply => Ok(reply),
+        });
+        run.engine.with_write_timeout(Some(response), "commit", call).await?
     }
 
     /// Rolls back the transaction of the work, if there is an open one.
