@@ -1,16 +1,28 @@
 //! The retry policy: which requests are retried, with what backoff and limits.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    any::{Any, type_name},
+    error::Error,
+    fmt, iter, mem,
+    sync::Arc,
+    time::Duration,
+};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use tokio::time::{Instant, Sleep, sleep};
-use tower::retry::{
-    Policy,
-    budget::{Budget, TpsBudget},
+use tower::{
+    BoxError,
+    retry::{
+        Policy,
+        budget::{Budget, TpsBudget},
+    },
 };
 
 use super::{BufferError, find_key, is_safe, reason::Reason};
-use crate::key::HEADERS;
+use crate::{
+    key::HEADERS,
+    observe::{Event, Throttle},
+};
 
 /// Outlasts the server's longest default lease, and the time for which it waits for a run that may be alive.
 const DEADLINE: Duration = Duration::from_secs(300);
@@ -44,6 +56,9 @@ const ATTEMPTS_WITHOUT_KEY: u32 = 5;
 /// [`max_attempts`](Self::max_attempts) and [`budget`](Self::budget). When retries are exhausted, the caller gets the
 /// last response or error unchanged.
 ///
+/// The first failure of a request that is retried is logged as the warning `request_retried`, with its cause. A 409 is
+/// no failure.
+///
 /// # Cancel safety
 ///
 /// If you drop the call between attempts, the retries end. The server may have executed the request.
@@ -67,12 +82,14 @@ pub struct RetryPolicy {
     longest_retry_after: Duration,
     budget: Arc<dyn Budget + Send + Sync>,
     has_own_budget: bool,
+    warnings: Throttle,
     // Each request has its own clone of the policy, and these fields describe that request.
     /// The number of times that the request was sent.
     attempts: u32,
     /// When the first attempt began.
     start: Option<Instant>,
     has_key: bool,
+    has_failed: bool,
 }
 
 impl RetryPolicy {
@@ -88,9 +105,11 @@ impl RetryPolicy {
             longest_retry_after: Duration::from_secs(60),
             budget: Arc::new(TpsBudget::new(Duration::from_secs(10), 10, 0.2)),
             has_own_budget: false,
+            warnings: Throttle::default(),
             attempts: 1,
             start: None,
             has_key: false,
+            has_failed: false,
         }
     }
 
@@ -221,7 +240,7 @@ impl RetryPolicy {
     }
 
     /// Notes that an attempt has ended. Returns how long to wait before the next one, or `None` if there is none.
-    pub(super) fn pause(&mut self, reason: Option<Reason>) -> Option<Duration> {
+    pub(super) fn pause(&mut self, reason: Option<Reason>, cause: impl FnOnce() -> String) -> Option<Duration> {
         let Some(reason @ (Reason::Running(asked_for) | Reason::Failed(asked_for))) = reason else {
             self.budget.deposit();
             return None;
@@ -238,6 +257,10 @@ impl RetryPolicy {
                 return None;
             }
             pause = self.longest_pause;
+        }
+        // Otherwise a mistake that looks like an outage, such as a missing TLS feature, would be silent for minutes.
+        if matches!(reason, Reason::Failed(_)) && !mem::replace(&mut self.has_failed, true) {
+            self.warnings.emit(&Event::RequestRetried(&cause()));
         }
         self.attempts = self.attempts.saturating_add(1);
         Some(pause.mul_f64(0.5 + fastrand::f64() / 2.0).clamp(asked_for, left))
@@ -290,12 +313,30 @@ where
                 if error.is_some_and(BufferError::is_too_long) { asked } else { asked.or(Some(Reason::BROKEN)) }
             }
         };
-        self.pause(reason).map(sleep)
+        let cause = || match &*result {
+            Ok(response) => response.status().to_string(),
+            Err(error) => as_error(error).map_or_else(|| format!("an error of type {}", type_name::<E>()), root_cause),
+        };
+        self.pause(reason, cause).map(sleep)
     }
 
     fn clone_request(&mut self, request: &Request<B>) -> Option<Request<B>> {
         self.begin(request.method(), request.headers()).then(|| request.clone())
     }
+}
+
+/// Returns a service's error if it has one of the usual types. A policy cannot require `Error`, which `BoxError` lacks.
+fn as_error(error: &dyn Any) -> Option<&(dyn Error + 'static)> {
+    let boxed = error.downcast_ref::<BoxError>().map(|error| &**error as _);
+    boxed.or_else(|| error.downcast_ref::<BufferError>().map(|error| error as _))
+}
+
+/// Describes the innermost error, without any word that looks like a URL, because a URL can contain a secret.
+pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
+    let text = iter::successors(Some(error), |error| (**error).source()).last().unwrap_or(error).to_string();
+    let words =
+        text.split(' ').map(|word| if word.contains("://") || word.contains(['?', '@']) { "[URL]" } else { word });
+    Vec::from_iter(words).join(" ")
 }
 
 /// RFC 9110, section 9.2.2.

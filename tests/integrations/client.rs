@@ -3,6 +3,7 @@
 mod deadline;
 mod middleware;
 mod sent_key;
+mod warnings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
