@@ -12,7 +12,7 @@ use http::{HeaderValue, Method, Request, Response};
 use http_body_util::{Empty, Full};
 use stats_alloc::Region;
 use tower::{Layer, Service, service_fn, util::ServiceFn};
-use tower_idempotency::{Fingerprinter, IdempotencyLayer, MemoryStore};
+use tower_idempotency::{IdempotencyLayer, MemoryStore};
 
 use crate::{HEAP, alone};
 
@@ -110,7 +110,7 @@ async fn the_cost_of_a_semantic_fingerprint_is_linear() {
     for (subtype, shape) in shapes {
         let mut costs = Vec::new();
         for n in [2048, 8 * 2048] {
-            let layer = IdempotencyLayer::new(MemoryStore::new()).fingerprint(Fingerprinter::new().semantic());
+            let layer = IdempotencyLayer::new(MemoryStore::new());
             let mut request = request(Method::POST, Some("k".to_owned())).map(|_| Full::<Bytes>::from(shape(n)));
             request.headers_mut().insert("content-type", format!("application/{subtype}").parse().unwrap());
             let region = Region::new(HEAP);

@@ -59,7 +59,7 @@ pub(crate) struct Replaceable {
     pub(crate) key_headers: Option<Vec<HeaderName>>,
     pub(crate) key_source: Option<KeySource>,
     pub(crate) scope: Option<ScopeSource>,
-    pub(crate) fingerprints: Vec<Fingerprinter>,
+    pub(crate) fingerprint: Option<Fingerprinter>,
     pub(crate) outcome: Option<Function<OutcomeOf>>,
     pub(crate) retention: Option<Duration>,
     pub(crate) never_replay: Vec<NeverReplay>,
@@ -82,7 +82,7 @@ impl Preset {
                     replaced: Replaceable {
                         methods: Some(vec![Method::POST, Method::PUT, Method::PATCH, Method::DELETE]),
                         scope: Some(ScopeSource::Head(Function(Arc::new(move |_| Some(endpoint.clone()))))),
-                        fingerprints: vec![Fingerprinter::nothing()],
+                        fingerprint: Some(Fingerprinter::nothing()),
                         ..Replaceable::with_key(id)
                     },
                     drops_outcome: true,
@@ -103,7 +103,7 @@ impl Preset {
                 replaced: Replaceable {
                     methods: Some(vec![Method::POST]),
                     scope: Some(caller),
-                    fingerprints: vec![Fingerprinter::new().semantic_body()],
+                    fingerprint: Some(Fingerprinter::new().semantic_body()),
                     ..Replaceable::with_key(KeySource::header(key::HEADERS[0].clone()))
                 },
                 drops_outcome: true,

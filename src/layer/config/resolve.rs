@@ -56,14 +56,7 @@ fn rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Duration) -> 
     let by_rank = [own, &preset.replaced, earlier];
     let says_where_key_is = by_rank.iter().find(|said| said.key_source.is_some() || said.key_headers.is_some());
 
-    let mut fingerprint = preset.replaced.fingerprints.last().or(earlier.fingerprints.last());
-    for next in &own.fingerprints {
-        // Generic code that turns on `semantic` must not make a preset's fingerprint stricter.
-        if options.preset.is_none() || !fingerprint.is_some_and(|current| next.adds_no_leniency_to(current)) {
-            fingerprint = Some(next);
-        }
-    }
-    let fingerprint = fingerprint.cloned().unwrap_or_default();
+    let fingerprint = by_rank.iter().find_map(|said| said.fingerprint.clone()).unwrap_or_default();
     let is_encrypted = engine.store.fingerprint_keys().is_some_and(|keys| keys.current().is_some());
 
     let mut never_replay = vec![SET_COOKIE];

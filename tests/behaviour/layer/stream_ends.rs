@@ -40,7 +40,7 @@ async fn a_long_stream_finishes_without_its_client_and_is_replayed() {
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_is_cut_off_runs_again_only_if_the_application_decides_so() {
     for (policy, refusal) in [
-        (OnAbandoned::default(), Some("not-replayable")),
+        (OnAbandoned::Rerun, Some("not-replayable")),
         (OnAbandoned::Refuse, Some("outcome-unknown")),
         (OnAbandoned::ask(async |_| Verdict::Rerun), None),
     ] {

@@ -122,7 +122,7 @@ async fn a_name_that_only_describes_a_password_or_splits_a_word_is_not_one() {
 #[tokio::test]
 async fn every_built_in_fingerprint_of_the_body_warns_and_no_other_does() {
     let new = Fingerprinter::new;
-    for built_in in [new(), new().semantic(), new().semantic_body(), new().canonical_json(), new().multipart()] {
+    for built_in in [new(), new().semantic_body(), new().canonical_json(), new().multipart()] {
         assert_eq!(warnings(layer().fingerprint(built_in), JSON, PASSWORD).await, 1);
     }
     assert_eq!(warnings(layer().recommended(), JSON, PASSWORD).await, 1);

@@ -14,10 +14,9 @@ async fn function(store: &Fresh, options: fn(IdempotencyLayer<Fresh>) -> Idempot
 
 #[tokio::test]
 async fn a_header_of_the_users_fingerprint_is_compared_on_lambda() {
-    let shop = function(&fresh_store(), |layer| {
-        layer.fingerprint(Fingerprinter::new().semantic().header("dry-run".parse().unwrap()))
-    })
-    .await;
+    let shop =
+        function(&fresh_store(), |layer| layer.fingerprint(Fingerprinter::new().header("dry-run".parse().unwrap())))
+            .await;
     assert_eq!(shop.post(&[KEY, ("dry-run", "true")], "").await.status, 201);
     assert!(shop.post(&[KEY, ("dry-run", "true")], "").await.is_replay());
     assert_eq!(shop.post(&[KEY], "").await.status, 400);
@@ -26,7 +25,7 @@ async fn a_header_of_the_users_fingerprint_is_compared_on_lambda() {
 #[tokio::test]
 async fn without_a_fingerprint_of_the_user_the_keys_of_the_earlier_recipe_still_match() {
     let store = fresh_store();
-    let earlier = Shop::open(layer_on(&store).scope(caller).fingerprint(Fingerprinter::new().semantic())).await;
+    let earlier = Shop::open(layer_on(&store).scope(caller).fingerprint(Fingerprinter::new())).await;
     earlier.send("POST", "/pay?a=1&b=2", &[KEY], "").await;
     assert!(function(&store, |layer| layer).await.send("POST", "/pay?b=2&a=1", &[KEY], "").await.is_replay());
 }

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use axum::{Extension, body::Body, response::IntoResponse, routing::post};
 use http::Response;
-use tower_idempotency::{Fingerprinter, KeySource, MemoryStore, Outcome, Profile};
+use tower_idempotency::{KeySource, MemoryStore, Outcome, Profile};
 
 use super::{
     lambda::lambda_layer,
@@ -27,7 +27,7 @@ const FORMS: Setter = ("form", |layer| layer.form("key"));
 const STRICT_FORMS: Setter = ("strict_form", |layer| layer.strict_form("key"));
 const ICEBERG: Setter = ("iceberg", iceberg);
 
-const OPTIONS: [Setter; 10] = [
+const OPTIONS: [Setter; 9] = [
     ("nothing", |layer| layer),
     ("recommended", Layer::recommended),
     ("the advice for outcome", |layer| {
@@ -37,7 +37,6 @@ const OPTIONS: [Setter; 10] = [
     ("scope_async", |layer| layer.scope_async(async |_| Ok::<_, Response<String>>("tenant".into()))),
     ("scope_cookie", |layer| layer.scope_cookie("visitor")),
     ("per_team", |layer| per_team(layer, "webhook/github", "/")),
-    ("semantic", |layer| layer.fingerprint(Fingerprinter::new().semantic())),
     ("guard_keyless", Layer::guard_keyless),
     ("profile", |layer| layer.profile(Profile::Stripe)),
 ];

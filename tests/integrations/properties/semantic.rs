@@ -84,7 +84,7 @@ fn decode(text: &[u8]) -> Vec<u8> {
 }
 
 fn of(uri: &str, content_type: &str, body: &[u8]) -> Fingerprint {
-    fingerprint_by(Fingerprinter::new().semantic(), uri, content_type, body)
+    fingerprint_by(Fingerprinter::new(), uri, content_type, body)
 }
 
 fn of_form(body: &[u8]) -> Fingerprint {

@@ -70,7 +70,9 @@ impl Fingerprinter {
         let mut policies = vec![self.clone()];
         if self.custom.is_none() && self.compares != Compares::Bytes {
             let raw = Self { headers: self.headers.clone(), ..Self::new().bytes() };
-            policies.extend((self.compares == Compares::MeaningOfBody).then(|| raw.clone().semantic()));
+            policies.extend(
+                (self.compares == Compares::MeaningOfBody).then(|| Self { compares: Compares::Meaning, ..raw.clone() }),
+            );
             // No body is both JSON and multipart, so these two cover all four combinations.
             policies.extend([raw.clone().canonical_json().multipart(), raw]);
         }

@@ -119,7 +119,7 @@ async fn a_retry_with_a_switched_header_runs_again_in_the_scope_but_is_rejected_
     assert_eq!(switched(by_user_and_workspace).await, ("200 200 replay".into(), String::new()));
     let by_fingerprint = |layer, all| {
         let name = HeaderName::from_static("x-workspace");
-        by_user(layer, all).fingerprint(Fingerprinter::new().semantic().header(name))
+        by_user(layer, all).fingerprint(Fingerprinter::new().header(name))
     };
     assert_eq!(switched(by_fingerprint).await, ("200 400 replay".into(), "b".into()));
 }
