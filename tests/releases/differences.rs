@@ -33,6 +33,7 @@ struct Accepted {
 #[allow(dead_code, reason = "few versions have each kind")]
 enum Change {
     /// `trigger` is a part of the event with which the feature takes effect. Both transcripts have to agree until then.
+    /// If no retry follows, only the log or the costs show the change.
     Behaviour { feature: &'static str, trigger: &'static str },
     /// The new build logs `code` when the feature takes effect. Both transcripts have to agree until that moment, and
     /// differ in it.
@@ -87,7 +88,24 @@ const ACCEPTED: &[Accepted] = &[
         BLOCKED_ENTRY,
     ),
     since_0_2_0(Change::NextDay { feature: BREAKS_OFF, code: "key_blocked" }, BLOCKED_ENTRY),
+    since_0_3_0(
+        Change::Behaviour { feature: "server error after a step", trigger: "has a server error" },
+        "that follows a step or a commit is no longer stored",
+    ),
+    since_0_3_0(
+        Change::Behaviour { feature: "operator", trigger: "Resume returns Ok(Done)" },
+        "stores the 408 or 5xx of a handler without steps",
+    ),
+    // The run of a keyless request keeps the layer of a process that has crashed, whose scan then times out.
+    since_0_3_0(
+        Change::NewCode { code: "store_call_failed", parts: &["key: None", "Crash"] },
+        "That function now also runs for a request",
+    ),
 ];
+
+const fn since_0_3_0(change: Change, changelog: &'static str) -> Accepted {
+    Accepted { release: "0.3.0", change, changelog }
+}
 
 const fn since_0_2_0(change: Change, changelog: &'static str) -> Accepted {
     Accepted { release: "0.2.0", change, changelog }
@@ -167,7 +185,7 @@ fn the_previous_release_and_this_version_behave_alike_in_generated_scenarios() {
     let missing = Vec::from_iter(EVENTS.into_iter().filter(|part| seeds.is_none() && !occurs(part)));
 
     let accepted = Vec::from_iter(ACCEPTED.iter().filter(|accepted| accepted.release == release));
-    let differences = builds.differences(pairs);
+    let differences = builds.differences(pairs, &accepted);
     let is_accepted = |difference: &&Difference| accepted.iter().any(|accepted| accepted.explains(difference));
     let unexplained = Vec::from_iter(differences.iter().filter(|difference| !is_accepted(difference)));
     for aspect in BTreeSet::from_iter(unexplained.iter().map(|difference| &difference.aspect)) {
@@ -196,7 +214,7 @@ impl Accepted {
         let has = |parts: &[&str]| parts.iter().all(|part| difference.new.program.contains(part));
         let logged = &difference.new.costs.codes;
         match (&self.change, &difference.aspect) {
-            (Change::Behaviour { feature, trigger }, Aspect::Behaviour) => {
+            (Change::Behaviour { feature, trigger }, _) => {
                 difference.common_events().iter().any(|event| event.contains(trigger)) && depends_on(feature)
             }
             (Change::Logged { feature, code }, Aspect::Behaviour) => {
@@ -258,7 +276,7 @@ impl Builds {
         old.into_iter().zip(new).collect()
     }
 
-    fn differences(&self, pairs: Vec<(Transcript, Transcript)>) -> Vec<Difference> {
+    fn differences(&self, pairs: Vec<(Transcript, Transcript)>, accepted: &[&Accepted]) -> Vec<Difference> {
         let most_traced = MOST_TRACED.max(pairs.len() / 6);
         let mut differences = Vec::new();
         for (old, new) in pairs {
@@ -266,9 +284,9 @@ impl Builds {
             differences.extend(aspects(&old, &new).into_iter().map(difference));
         }
         for feature in BTreeSet::from_iter(differences.iter().flat_map(|it| it.new.features.clone())) {
-            // Any other code says by itself what it is about.
-            let is_clear = |aspect: &Aspect| matches!(aspect, Aspect::Code(code) if code != LEFT_OUT);
-            let traced = differences.iter_mut().filter(|it| !is_clear(&it.aspect)).take(most_traced);
+            // Some codes say by themselves what they are about.
+            let is_clear = |it: &Difference| it.causes.is_empty() && accepted.iter().any(|own| own.explains(it));
+            let traced = differences.iter_mut().filter(|it| !is_clear(it)).take(most_traced);
             let suspects = Vec::from_iter(traced.filter(|it| it.new.features.contains(&feature)));
             let seeds = suspects.iter().map(|it| it.new.seed.to_string());
             let reduced = self.run(&Vec::from_iter(["--without".to_owned(), feature.clone()].into_iter().chain(seeds)));

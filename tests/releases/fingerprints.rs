@@ -114,15 +114,11 @@ async fn new_records_have_the_fingerprints_of_the_newest_golden_data() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
-async fn the_previous_release_rejects_a_retry_only_if_its_fingerprint_has_changed() {
+async fn the_previous_release_recognizes_each_fingerprint_of_this_version() {
     let (database, first) = write(SHOP, "sqlite").await;
     let old = Instance::start(&released("shop"), &[&database.url()]);
     for case in cases() {
-        if CHANGED.contains(&(case.options, case.features)) {
-            assert_rejected(case.retry(&old, Differs::Not).await, case);
-        } else {
-            case.assert_continued(&old, Differs::Not, &first[&case.key()]).await;
-        }
+        case.assert_continued(&old, Differs::Not, &first[&case.key()]).await;
     }
 }
 

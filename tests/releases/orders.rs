@@ -105,20 +105,16 @@ impl Order {
     }
 
     pub(super) fn first(&self, shop: &Instance) -> impl Future<Output = Answer> + use<> {
-        self.send(
-            shop,
-            1999,
-            &[("x-note", "first"), ("x-ending", self.ending), ("x-options", &self.first_options(shop))],
-        )
+        self.send(shop, 1999, &[("x-note", "first"), ("x-ending", self.ending), ("x-options", &self.first_options())])
     }
 
-    /// Returns the options of the first attempt. Today's plain layer starts steps only if it has declared reruns, but
+    /// Returns the options of the first attempt. A plain layer starts steps only if it has declared reruns, but
     /// the retries still have to finish them without that option.
-    fn first_options(&self, shop: &Instance) -> String {
+    fn first_options(&self) -> String {
         let has_any = |words: &[&str]| words.iter().any(|word| self.options.contains(word));
         let calls_steps = has_any(&["steps", "items"]) || self.ending == "rolled-back";
         let has_steps = has_any(&["once", "resumable", "recover", "recharging", "finishing", "webhook", "agentic"]);
-        let needs_reruns = shop.is_todays_shop && calls_steps && !has_steps && self.ending != "before-any-step";
+        let needs_reruns = calls_steps && !has_steps && self.ending != "before-any-step";
         format!("{}{}", self.options, if needs_reruns { " rerun" } else { "" })
     }
 

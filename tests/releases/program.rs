@@ -20,7 +20,6 @@ pub(super) struct Instance {
     pub(super) url: String,
     /// One connection for all orders, because a handshake costs more than most of them.
     pub(super) http: Http,
-    pub(super) is_todays_shop: bool,
     /// Whether each order gets a domain and a header that names a tenant.
     pub(super) has_proxy: bool,
 }
@@ -29,7 +28,7 @@ impl Instance {
     pub(super) fn start(program: &str, arguments: &[&str]) -> Self {
         let running = Running::start_quietly(Command::new(program).args(arguments));
         let http = Http::new(Version::Http2);
-        Self { url: running.url(), running, http, is_todays_shop: program == SHOP, has_proxy: false }
+        Self { url: running.url(), running, http, has_proxy: false }
     }
 
     pub(super) fn behind_proxy(self) -> Self {

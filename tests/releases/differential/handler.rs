@@ -60,6 +60,10 @@ impl Handler {
             Err(Failure::Call) => Reply::of(world.scenario.failure_status),
             Err(Failure::Engine) => Reply::of(500),
         };
+        let reply = if reply.is_server_error() && !world.scenario.has_server_errors { Reply::of(402) } else { reply };
+        if reply.is_server_error() {
+            self.connection.note(format!("run {run} has a server error"));
+        }
         // A client can disconnect, and a retry can arrive, while even the shortest handler runs.
         sleep(Duration::from_millis(9)).await;
         self.connection.hang_if_dead().await;

@@ -81,6 +81,12 @@ impl Reply {
         self.status.is_none() || is_short || matches!(self.content, Content::Stream { end: End::Error, .. })
     }
 
+    /// Returns whether this is a 408 or a 5xx, or may be their equivalent in gRPC.
+    pub(crate) fn is_server_error(self) -> bool {
+        let has_trailer = matches!(self.content, Content::Stream { end: End::GrpcTrailer(1..), .. });
+        matches!(self.status, Some(408 | 500..)) || matches!(self.grpc_code, Some(1..)) || has_trailer
+    }
+
     pub(crate) fn build(self, run: usize) -> Option<Response<Body>> {
         let mut head = Response::builder().status(self.status?).header(RUN, run);
         if let Some((name, value)) = self.header {

@@ -172,6 +172,10 @@ impl Setup {
         self.runs_at_most_once() || self.guards_reruns() || self.has_default_policy && has_other
     }
 
+    pub(crate) fn has_bare_layer(&self) -> bool {
+        self.mode == Mode::Bare || matches!(self.stack, Some(Stack::BareAround | Stack::OtherScopeAround))
+    }
+
     fn runs_at_most_once(&self) -> bool {
         self.has_default_policy && self.is_plain() && !self.front.has_sender() && !self.guards_reruns()
     }
