@@ -170,5 +170,10 @@ impl fmt::Display for DamagedResponse {
 
 impl std::error::Error for DamagedResponse {}
 
+/// Returns whether a status says that the server has failed, so clients send the same request again.
+pub(crate) fn is_failure(status: StatusCode) -> bool {
+    status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT
+}
+
 /// The name of the header that marks a replay.
 pub(crate) static REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");

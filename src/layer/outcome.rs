@@ -4,6 +4,8 @@ use http::{Extensions, StatusCode, response};
 
 use crate::run::FinalWrite;
 
+pub(super) use crate::response::is_failure;
+
 /// The result of a run, which decides whether its response is stored and what a retry gets.
 ///
 /// To set the outcome of one response, add an `Outcome` to its extensions. With the feature `axum`, you can also return
@@ -141,9 +143,4 @@ pub(super) struct LayerDefault(pub(super) Outcome);
 /// Returns the outcome that the handler has added to its response.
 pub(super) fn stated(head: &response::Parts) -> Option<Outcome> {
     head.extensions.get().copied()
-}
-
-/// Returns whether a status says that the server has failed, so clients send the same request again.
-pub(super) fn is_failure(status: StatusCode) -> bool {
-    status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT
 }

@@ -290,6 +290,18 @@ impl<S: Store> Store for EncryptedStore<S> {
         self.store.forget(id, token).await
     }
 
+    async fn amend(
+        &self,
+        id: &RecordId,
+        token: Token,
+        new_token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        let sealed = self.encrypt(id, new_token, response)?;
+        self.store.amend(id, token, new_token, &sealed, retention).await
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         self.store.as_inspect()
     }

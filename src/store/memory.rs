@@ -329,6 +329,19 @@ impl Store for MemoryStore {
         Ok(shard.remove_completed(id, token, self.now(), &self.room))
     }
 
+    async fn amend(
+        &self,
+        id: &RecordId,
+        token: Token,
+        new_token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        let content = Content::completed(id, response);
+        let mut shard = self.shard_of(id);
+        Ok(shard.amend(id, [token, new_token], content, retention, self.now(), &self.room))
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         Some(self)
     }

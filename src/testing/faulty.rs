@@ -292,6 +292,17 @@ impl<S: Store> Store for Faulty<S> {
         self.plans.run(Operation::Release, self.inner.forget(id, token)).await
     }
 
+    async fn amend(
+        &self,
+        id: &RecordId,
+        token: Token,
+        new_token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        self.plans.run(Operation::Complete, self.inner.amend(id, token, new_token, response, retention)).await
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         self.inner.as_inspect()
     }

@@ -177,6 +177,17 @@ impl Store for Fresh {
         told("forget", async { self.get().await.forget(id, token).await }).await
     }
 
+    async fn amend(
+        &self,
+        id: &RecordId,
+        token: Token,
+        new_token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        told("amend", async { self.get().await.amend(id, token, new_token, response, retention).await }).await
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         Some(self)
     }

@@ -158,6 +158,17 @@ impl<H: Hooks> Store for Hooked<H> {
         self.0.forget(id, token).await
     }
 
+    async fn amend(
+        &self,
+        id: &RecordId,
+        token: Token,
+        new_token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Written {
+        self.0.inner().amend(id, token, new_token, response, retention).await
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         self.0.inner().as_inspect().and(Some(self))
     }

@@ -164,6 +164,27 @@ impl Shard {
         Fenced::Applied
     }
 
+    /// Replaces a response. The old expiry stays in the heap, where it no longer matches the record.
+    pub(super) fn amend(
+        &mut self,
+        id: &RecordId,
+        [token, new_token]: [Token; 2],
+        content: Content,
+        retention: Duration,
+        now: Moment,
+        room: &Room,
+    ) -> Fenced {
+        let Some(entry) = self.held(id, token, now).filter(|entry| entry.content.is_completed()) else {
+            return Fenced::Lost;
+        };
+        room.resize(entry.content.scope(), entry.content.len(), content.len());
+        let expires_at = after(now, retention);
+        (entry.token, entry.content, entry.expires_at) = (new_token, content, expires_at);
+        self.completed.push(Reverse((expires_at, id.table_hash)));
+        self.quiet_until = self.quiet_until.min(expires_at);
+        Fenced::Applied
+    }
+
     /// Removes a completed record. Its expiry stays in the heap until it is due, or the heap is rebuilt.
     pub(super) fn remove_completed(&mut self, id: &RecordId, token: Token, now: Moment, room: &Room) -> Fenced {
         if self.held(id, token, now).is_none_or(|entry| !entry.content.is_completed()) {

@@ -16,7 +16,6 @@ use super::{
 };
 use crate::{
     fingerprint::hex,
-    response::StoredResponse,
     store::{
         Claim, Fenced, Record, RecordId, StoreError, Token,
         batch::{Call, Write, WriteResult, Written},
@@ -27,7 +26,7 @@ use crate::{
             connections::Purpose,
             retries::RETRY_DELAY,
             rows::{Columns, identity, is_completed_by, live_record, token},
-            server::{Records, when_unlocked},
+            server::{Change, Records, when_unlocked},
         },
     },
 };
@@ -120,7 +119,7 @@ impl Records for MySqlDialect {
         table: &Table,
         id: &RecordId,
         token: Token,
-        replacement: Option<&StoredResponse>,
+        change: &Change,
     ) -> Result<Fenced, StoreError> {
         let mut session = table.acquire().await?;
         let (scope, key) = identity(id);
@@ -128,12 +127,17 @@ impl Records for MySqlDialect {
         let [scope, key, spare, token] =
             [scope.as_bytes(), key.as_bytes(), spare.as_bytes(), token.as_uuid().as_bytes()].map(Value::Bytes);
         let message = table.message(&session).lock(id);
-        let message = match replacement {
-            Some(new) => message
+        let message = match change {
+            Change::Erase(new) => message
                 .then(sql::COPY, [spare, Value::Bytes(new.as_encoded()), scope, key, token])
                 .then(sql::REMOVE_COMPLETED, [scope, key, token])
                 .then(sql::RENAME_COPY, [key, scope, spare]),
-            None => message.then(sql::FORGET, [scope, key, token]),
+            Change::Forget => message.then(sql::FORGET, [scope, key, token]),
+            Change::Amend { token: new_token, response, retention } => {
+                let [new_token, body] = [new_token.as_uuid().as_bytes(), &response.as_encoded()[..]].map(Value::Bytes);
+                let (status, retention) = (Value::Number(response.status().as_u16().into()), micros(*retention));
+                message.then(sql::AMEND, [new_token, status, body, retention, retention, scope, key, token])
+            }
         };
         let replies = table.transact(&mut session, message).await?;
         Ok(if replies.get(1).is_some_and(|reply| reply.affected > 0) { Fenced::Applied } else { Fenced::Lost })

@@ -18,7 +18,7 @@ const RECORD: &str = "scope, idempotency_key, expires_at <= utc_timestamp(6), to
 const LISTED: &str = "scope, idempotency_key, attempt, status, response_status, null, \
     timestampdiff(microsecond, created_at, utc_timestamp(6)), \
     case when lease_until < '9000-01-01' then timestampdiff(microsecond, utc_timestamp(6), lease_until) end, \
-    case when expires_at < '9000-01-01' then timestampdiff(microsecond, utc_timestamp(6), expires_at) end";
+    case when expires_at < '9000-01-01' then timestampdiff(microsecond, utc_timestamp(6), expires_at) end, token";
 
 /// Follows `insert`.
 const INTO: &str = "into {table} (scope, idempotency_key, status, attempt, token, request_hash, \
@@ -177,6 +177,11 @@ pub(super) const RENAME_COPY: &str = "update {table} set idempotency_key = ? whe
 pub(super) const KEEP: &str = "update {table} set expires_at = lease_until + interval ? microsecond, purge_at = {at} \
     where scope = ? and idempotency_key = ? and token = ? and status = 'STARTED' and lease_until <= utc_timestamp(6) \
     and expires_at > utc_timestamp(6)";
+
+/// Replaces a response. Values: new token, status, response, twice the retention, scope, key, token.
+pub(super) const AMEND: &str = "update {table} set token = ?, response_status = ?, response_body = ?, \
+    expires_at = {at}, purge_at = {at}, updated_at = utc_timestamp(6) \
+    where scope = ? and idempotency_key = ? and token = ? and status = 'COMPLETED' and expires_at > utc_timestamp(6)";
 
 /// Removes a completed record. Values: scope, key, token.
 pub(super) const FORGET: &str = "delete from {table} \

@@ -21,7 +21,7 @@ use crate::{
         sql::{
             listing::{self, Listing, Window},
             rows::Position,
-            server::MAINTENANCE_TIMEOUT,
+            server::{Change, MAINTENANCE_TIMEOUT},
         },
     },
 };
@@ -98,11 +98,23 @@ impl Store for PostgresStore {
     }
 
     async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
-        self.body.change_completed(id, token, Some(replacement)).await
+        self.body.change_completed(id, token, Change::Erase(replacement.clone())).await
     }
 
     async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.body.change_completed(id, token, None).await
+        self.body.change_completed(id, token, Change::Forget).await
+    }
+
+    async fn amend(
+        &self,
+        id: &RecordId,
+        token: Token,
+        new_token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        let change = Change::Amend { token: new_token, response: response.clone(), retention };
+        self.body.change_completed(id, token, change).await
     }
 
     fn as_inspect(&self) -> Option<&dyn Inspect> {

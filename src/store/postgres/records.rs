@@ -10,19 +10,16 @@ use super::{
     session::{LOCK_TIMEOUT_MS, PgDialect, SPLIT_LOCK_TIMEOUT_MS, Session, Table},
     statements::BEGIN_PURGE,
 };
-use crate::{
-    response::StoredResponse,
-    store::{
-        Claim, Claimed, Fenced, Record, RecordId, StoreError, Token,
-        batch::{Call, Write, WriteResult, Written},
-        error::Retry,
-        search::{UNTIL_FINISHED, purge_after},
-        sql::{
-            connections::Purpose,
-            retries::MAX_TRIES,
-            rows::{self, Columns, identity, is_completed_by, live_record, micros},
-            server::Records,
-        },
+use crate::store::{
+    Claim, Claimed, Fenced, Record, RecordId, StoreError, Token,
+    batch::{Call, Write, WriteResult, Written},
+    error::Retry,
+    search::{UNTIL_FINISHED, purge_after},
+    sql::{
+        connections::Purpose,
+        retries::MAX_TRIES,
+        rows::{self, Columns, identity, is_completed_by, live_record, micros},
+        server::{Change, Records},
     },
 };
 
@@ -127,14 +124,28 @@ impl Records for PgDialect {
         table: &Table,
         id: &RecordId,
         token: Token,
-        replacement: Option<&StoredResponse>,
+        change: &Change,
     ) -> Result<Fenced, StoreError> {
         let mut session = table.acquire().await?;
         let mut values = Vec::from(identities(iter::once(id)));
         values
             .extend([Value::Uuids(vec![PgUuid(*token.as_uuid())]), Value::Integers(vec![Some(SPLIT_LOCK_TIMEOUT_MS)])]);
-        values.extend(replacement.map(|replacement| Value::Blobs(vec![replacement.as_encoded()])));
-        let statement = if replacement.is_some() { &table.statements().erase } else { &table.statements().forget };
+        let statement = match change {
+            Change::Erase(replacement) => {
+                values.push(Value::Blobs(vec![replacement.as_encoded()]));
+                &table.statements().erase
+            }
+            Change::Forget => &table.statements().forget,
+            Change::Amend { token, response, retention } => {
+                values.extend([
+                    Value::Blobs(vec![response.as_encoded()]),
+                    Value::Uuids(vec![PgUuid(*token.as_uuid())]),
+                    Value::Integers(vec![Some(response.status().as_u16().into())]),
+                    Value::Integers(vec![micros(*retention)]),
+                ]);
+                &table.statements().amend
+            }
+        };
         let rows = table.fetch(&mut session, statement, &values).await?;
         Ok(if rows.is_empty() { Fenced::Lost } else { Fenced::Applied })
     }

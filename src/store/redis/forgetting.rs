@@ -31,6 +31,20 @@ impl<C: RedisConnection> Writes<C> {
         self.change(id, self.on_completed(&SCRIPTS.forget, id, token)).await
     }
 
+    pub(super) async fn amend(
+        &self,
+        id: &RecordId,
+        token: Token,
+        new_token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        let mut command = self.on_completed(&SCRIPTS.amend, id, token);
+        command.arg(format!("{COMPLETED}{}", new_token.as_uuid().hyphenated()));
+        command.arg(outcome(response)).arg(record::millis(retention));
+        self.change(id, command).await
+    }
+
     pub(super) async fn keep(&self, id: &RecordId, token: Token, unsettled: Duration) -> Result<Fenced, StoreError> {
         let mut command = eval(&SCRIPTS.keep, &record::name(&self.prefix, id), 0);
         command.arg(record::started_by(token)).arg(record::unsettled(Lease { term: Duration::ZERO, unsettled }));

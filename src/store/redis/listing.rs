@@ -48,10 +48,7 @@ impl<C: RedisConnection> RedisStore<C> {
                 Err(error) if !is_foreign(&error, filter) => return Err(store_error(error)),
                 Ok(None) | Err(_) => continue,
             };
-            let summary = phase(&head, length, expires).map(|(attempt, phase, expires_in)| {
-                Some(Summary::new(Some(id.scope().clone()), id.key().clone(), attempt, phase, expires_in))
-            });
-            page.add(filter, summary)?;
+            page.add(filter, summary(id, &head, length, expires).map(Some))?;
         }
         Ok(page)
     }
@@ -102,14 +99,17 @@ fn is_foreign(error: &RedisError, filter: &Filter) -> bool {
         || error.code() == Some("NOPERM") && is_about_key && filter.wanted_scope().is_none()
 }
 
-/// Reads the attempt, phase and expiry of a record from its text up to the response, its length, and its expiry.
-fn phase(text: &[u8], length: u64, expires: i64) -> Result<(u32, Phase, Duration), StoreError> {
+/// Summarizes a record from its text up to the response, its length, and its expiry.
+fn summary(id: &RecordId, text: &[u8], length: u64, expires: i64) -> Result<Summary, StoreError> {
     let head = head(text)?;
-    let left = expires_in(&head, expires);
-    if head.is_completed {
+    let phase = if head.is_completed {
         let status =
             StatusCode::from_bytes(head.field.as_bytes()).map_err(|_| damaged("the record's status cannot be read"))?;
-        return Ok((head.attempt, Phase::Completed { status, bytes: length.checked_sub(RESPONSE as u64) }, left));
-    }
-    Ok((head.attempt, Phase::of(&lease(head.field, expires)?), left))
+        Phase::Completed { status, bytes: length.checked_sub(RESPONSE as u64) }
+    } else {
+        Phase::of(&lease(head.field, expires)?)
+    };
+    let (scope, key) = (id.scope().clone(), id.key().clone());
+    let summary = Summary::new(Some(scope), key, head.attempt, phase, expires_in(&head, expires));
+    Ok(Summary { token: Some(head.token), ..summary })
 }

@@ -26,6 +26,7 @@ pub(super) struct Scripts {
     pub(super) release: Script,
     pub(super) erase: Script,
     pub(super) forget: Script,
+    pub(super) amend: Script,
     pub(super) keep: Script,
     pub(super) summary: Script,
 }
@@ -143,6 +144,19 @@ redis.call('DEL', KEYS[1])
 return 1
 ";
 
+/// Replaces a response. Arguments: the start of the completed record up to its token, the same with the new token, its
+/// new end from the status on, and the TTL.
+const AMEND: &str = r"#!lua flags=allow-oom
+local head = redis.call('GETRANGE', KEYS[1], '0', 'COMPLETED_END')
+if string.sub(head, 1, #ARGV[1]) ~= ARGV[1] then return 0 end
+if ARGV[4] == '0' then
+    redis.call('DEL', KEYS[1])
+else
+    redis.call('SET', KEYS[1], ARGV[2] .. string.sub(head, #ARGV[1] + 1) .. ARGV[3], 'PX', ARGV[4])
+end
+return 1
+";
+
 /// Changes how long an abandoned record is kept. Arguments: the start of the record up to its token, and its new
 /// unsettled time. The TTL changes by the same amount, so the end of the lease does not move.
 const KEEP: &str = r"#!lua flags=allow-oom
@@ -214,6 +228,7 @@ impl Scripts {
             release: script(RELEASE),
             erase: script(ERASE),
             forget: script(FORGET),
+            amend: script(AMEND),
             keep: script(KEEP),
             summary: script(SUMMARY),
         }

@@ -9,7 +9,7 @@ use crate::store::{
 };
 
 /// The column that follows those of [`rows::page`] in a list by `purge_at`.
-const PURGE_AT: usize = 9;
+const PURGE_AT: usize = 10;
 
 /// A random position is chosen among this many neighbouring records, because many records may share a `purge_at`.
 const NEIGHBOURS: usize = 1000;

@@ -197,8 +197,8 @@ fn read(cursor: &Cursor) -> Option<(&str, &str)> {
 }
 
 /// Builds a page from the rows of a statement with this `limit`. The columns are scope, key, attempt, status, response
-/// status, response length, age, and the time left for the lease and for the record. Durations are in microseconds, and
-/// null means forever.
+/// status, response length, age, the time left for the lease and for the record, and the token. Durations are in
+/// microseconds, and null means forever.
 pub(crate) fn page<'r, C: Columns + 'r>(
     filter: &Filter,
     limit: usize,
@@ -239,6 +239,7 @@ fn summary(row: &impl Columns) -> Result<Option<Summary>, StoreError> {
     let key = IdempotencyKey::from_stored(&row.text(1)?).map_err(StoreError::damaged)?;
     let expires_in = expires_in.map_or(Duration::MAX, duration);
     let summary = Summary::new(scope_of(&row.text(0)?), key, attempt(row.number(2)?)?, phase, expires_in);
+    let summary = Summary { token: token(row, 9).ok(), ..summary };
     // The age is negative if the server's clock was set back.
     Ok(Some(summary.with_age(duration(row.number(6)?.unwrap_or(0).max(0)))))
 }

@@ -148,6 +148,17 @@ impl Store for SqliteStore {
         self.table.forget(id, token).await
     }
 
+    async fn amend(
+        &self,
+        id: &RecordId,
+        token: Token,
+        new_token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        self.table.amend(id, token, new_token, response, retention).await
+    }
+
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         Some(self)
     }

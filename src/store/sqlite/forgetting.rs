@@ -7,7 +7,11 @@ use sqlx::{Arguments, Error, sqlite::SqliteArguments};
 use super::{file::Table, statements::fill};
 use crate::{
     response::StoredResponse,
-    store::{Fenced, RecordId, StoreError, Token, search::purge_after, sql::rows::identity},
+    store::{
+        Fenced, RecordId, StoreError, Token,
+        search::purge_after,
+        sql::rows::{identity, micros},
+    },
 };
 
 /// Finds a record that is completed and has this token.
@@ -26,6 +30,12 @@ commit;";
 /// A trigger removes the receipts.
 const FORGET: &str = "
 delete from main.{table} where {owned} returning id;
+commit;";
+
+const AMEND: &str = "
+update main.{table} set token = x'{token}', response_status = {status}, response_body = $4, updated_at = {now},
+    expires_at = {in {retention}}, purge_at = {in {retention}}
+where {owned} returning id;
 commit;";
 
 /// Changes how long an abandoned record is kept. The end of its lease stays as it is.
@@ -59,6 +69,22 @@ impl Table {
 
     pub(super) async fn forget(self: &Arc<Self>, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
         self.change(FORGET, id, token, None).await
+    }
+
+    pub(super) async fn amend(
+        self: &Arc<Self>,
+        id: &RecordId,
+        token: Token,
+        new_token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        let millis = micros(retention).map_or("null".to_owned(), |micros| ((micros + 999) / 1000).to_string());
+        let statement = AMEND
+            .replace("{token}", &new_token.as_uuid().simple().to_string())
+            .replace("{status}", response.status().as_str())
+            .replace("{retention}", &millis);
+        self.change(&statement, id, token, Some(response.clone())).await
     }
 
     async fn change(

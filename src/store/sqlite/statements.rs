@@ -136,7 +136,7 @@ where scope = $1 and idempotency_key = $2 and expires_at > {now}";
 const LIST: &str = "
 select scope, idempotency_key, attempt, status, response_status, length(response_body), ({now} - created_at) * 1000,
     case when lease_until <> {forever} then (lease_until - {now}) * 1000 end,
-    case when expires_at <> {forever} then (expires_at - {now}) * 1000 end
+    case when expires_at <> {forever} then (expires_at - {now}) * 1000 end, token
 from main.{table} where (scope, idempotency_key) > ($1, $2) and scope <= $3 order by scope, idempotency_key limit $4";
 
 /// Reads the records of a `Window` by the index on `purge_at`. The first parameter has the window's start, its end, and
@@ -144,7 +144,7 @@ from main.{table} where (scope, idempotency_key) > ($1, $2) and scope <= $3 orde
 const LIST_BY_PURGE_AT: &str = "
 select scope, idempotency_key, attempt, status, response_status, length(response_body), ({now} - created_at) * 1000,
     case when lease_until <> {forever} then (lease_until - {now}) * 1000 end,
-    case when expires_at <> {forever} then (expires_at - {now}) * 1000 end,
+    case when expires_at <> {forever} then (expires_at - {now}) * 1000 end, token,
     case when purge_at <> {forever} then purge_at * 1000 end
 from main.{table} where purge_at between max({in $1 ->> 0}, $1 ->> 2) and {in $1 ->> 1} order by purge_at limit $2";
 

@@ -150,6 +150,17 @@ impl<S: Store> Store for Watched<S> {
         self.store.forget(id, token).await
     }
 
+    async fn amend(
+        &self,
+        id: &RecordId,
+        token: Token,
+        new_token: Token,
+        response: &StoredResponse,
+        retention: Duration,
+    ) -> Result<Fenced, StoreError> {
+        self.store.amend(id, token, new_token, response, retention).await
+    }
+
     /// A background recovery scan would change the order of the calls that a trial repeats.
     fn as_inspect(&self) -> Option<&dyn Inspect> {
         None

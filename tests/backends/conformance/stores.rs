@@ -73,6 +73,7 @@ mod mysql {
     tower_idempotency::store_tests!(store(pool(Server::shared()).await).await);
     tower_idempotency::inspect_tests!(store(pool(Server::shared()).await).await);
     tower_idempotency::forget_tests!(store(pool(Server::shared()).await).await);
+    tower_idempotency::amend_tests!(store(pool(Server::shared()).await).await);
     tower_idempotency::transaction_tests!(orders(pool(Server::shared()).await).await);
 
     mod in_a_strange_session_with_the_table_elsewhere {
@@ -114,6 +115,7 @@ mod mysql {
 
             tower_idempotency::inspect_tests!(store().await);
             tower_idempotency::forget_tests!(store().await);
+            tower_idempotency::amend_tests!(store().await);
         }
     }
 }
@@ -136,6 +138,7 @@ mod postgres {
     tower_idempotency::store_tests!(store(pool().await).await);
     tower_idempotency::inspect_tests!(store(pool().await).await);
     tower_idempotency::forget_tests!(store(pool().await).await);
+    tower_idempotency::amend_tests!(store(pool().await).await);
     tower_idempotency::transaction_tests!(orders(pool().await).await);
 
     mod as_text_in_a_strange_session {
@@ -160,6 +163,7 @@ mod postgres {
         }
 
         tower_idempotency::forget_tests!(store().await);
+        tower_idempotency::amend_tests!(store().await);
     }
 
     mod behind_pgbouncer {
@@ -195,6 +199,7 @@ mod sqlite {
     tower_idempotency::store_tests!(store(Folder::new().into_pool().await).await);
     tower_idempotency::inspect_tests!(store(Folder::new().into_pool().await).await);
     tower_idempotency::forget_tests!(store(Folder::new().into_pool().await).await);
+    tower_idempotency::amend_tests!(store(Folder::new().into_pool().await).await);
     tower_idempotency::transaction_tests!(orders(Folder::new().into_pool().await).await);
 
     #[tokio::test(flavor = "multi_thread")]
@@ -241,6 +246,7 @@ mod redis {
     tower_idempotency::store_tests!(store().await);
     tower_idempotency::inspect_tests!(lone_store().await);
     tower_idempotency::forget_tests!(store().await);
+    tower_idempotency::amend_tests!(store().await);
 
     mod with_a_replica {
         use super::*;
@@ -262,6 +268,7 @@ mod redis {
         }
 
         tower_idempotency::forget_tests!(store().await);
+        tower_idempotency::amend_tests!(store().await);
     }
 
     // One test each, because a cluster takes seconds to agree on itself.

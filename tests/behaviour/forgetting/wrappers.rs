@@ -24,12 +24,17 @@ async fn complete(store: &impl Store, key: &str) {
 
 mod in_memory {
     tower_idempotency::forget_tests!(super::MemoryStore::new());
+    tower_idempotency::amend_tests!(super::MemoryStore::new());
 }
 
 mod within_all_wrappers {
     use super::*;
 
     tower_idempotency::forget_tests!(Box::new(CachedStore::new(encrypted(
+        Arc::new(Faulty::new(MemoryStore::new())),
+        1
+    ))));
+    tower_idempotency::amend_tests!(Box::new(CachedStore::new(encrypted(
         Arc::new(Faulty::new(MemoryStore::new())),
         1
     ))));

@@ -198,6 +198,15 @@ where t.scope = $1::text and t.idempotency_key = $2::text and t.token = $3::uuid
     and t.status = 'COMPLETED' and t.expires_at > clock_timestamp()
 returning 1::int8";
 
+/// Gives a record that is completed and has this token a new token, response and expiry.
+pub(super) const AMEND: &str = r"
+update {table} t set response_body = $5::bytea, token = $6::uuid, response_status = $7::int8,
+    expires_at = m.expires, purge_at = m.expires, updated_at = clock_timestamp()
+from (select settings.*, {$8::int8} as expires from {settings $4::int8} offset 0) m
+where t.scope = $1::text and t.idempotency_key = $2::text and t.token = $3::uuid
+    and t.status = 'COMPLETED' and t.expires_at > clock_timestamp()
+returning 1::int8";
+
 /// Changes how long an abandoned record is kept. The end of its lease stays as it is.
 pub(super) const KEEP: &str = r"
 update {table} t set expires_at = t.lease_until + $5::int8 * interval '1 microsecond',
@@ -247,7 +256,7 @@ where conrelid = to_regclass($1::text) and confrelid = to_regclass($2::text) and
 /// encoding.
 pub(super) const LIST: &str = r"
 select t.scope, t.idempotency_key, t.attempt, t.status, t.response_status, octet_length(t.response_body)::int8,
-    {since t.created_at}, -({since t.lease_until}), -({since t.expires_at})
+    {since t.created_at}, -({since t.lease_until}), -({since t.expires_at}), uuid_send(t.token)
 from {table} t
 where (t.scope, t.idempotency_key) > ($1::text, $2::text) and ($5::int8 = 1 or t.scope <= $3::text)
 order by t.scope, t.idempotency_key limit $4::int8";
@@ -255,7 +264,7 @@ order by t.scope, t.idempotency_key limit $4::int8";
 /// Reads the records of a `Window` by the index on `purge_at`. Uses `now()`, as `PURGE` does.
 pub(super) const LIST_BY_PURGE_AT: &str = r"
 select t.scope, t.idempotency_key, t.attempt, t.status, t.response_status, octet_length(t.response_body)::int8,
-    {since t.created_at}, -({since t.lease_until}), -({since t.expires_at}),
+    {since t.created_at}, -({since t.lease_until}), -({since t.expires_at}), uuid_send(t.token),
     case when t.purge_at <> 'infinity' then (extract(epoch from t.purge_at) * 1000000)::int8 end
 from {table} t
 where t.purge_at >= greatest(

@@ -26,7 +26,7 @@ const LIVE: [Before; 4] = [Before::InFlight, Before::Abandoned, Before::JustComp
 const GONE: [Before; 3] = [Before::ExpiredUnfinished, Before::ExpiredCompleted, Before::Absent];
 
 /// Returns each write that a run with this token can send. The first five can form batches.
-fn writes(token: Token) -> [Call; 13] {
+fn writes(token: Token) -> [Call; 14] {
     let lease = Days { term: 5, unsettled: 6 };
     let own = |write| Call { write, token, content: 2 };
     let new = |write| Call { token: Token::random(), ..own(write) };
@@ -43,6 +43,7 @@ fn writes(token: Token) -> [Call; 13] {
         Call { content: 1, ..own(Write::ReplaceToken { replaces: Token::random(), lease }) },
         own(Write::Erase),
         own(Write::Forget),
+        own(Write::Amend { new_token: Token::random(), retention: 10 }),
         own(Write::Keep { unsettled: 8 }),
         own(Write::AddReceipt),
         own(Write::Commit { retention: 9 }),

@@ -23,6 +23,7 @@ pub(super) enum Write {
     ReplaceToken { replaces: Token, lease: Days },
     Erase,
     Forget,
+    Amend { new_token: Token, retention: u32 },
     Keep { unsettled: u32 },
     AddReceipt,
     // The completion in a handler's transaction.
@@ -126,6 +127,10 @@ impl Row {
             }
             (Write::Release, Started { .. }) | (Write::Forget, Completed(_) | Erased) => self.expires_in = 0,
             (Write::Erase, Completed(_) | Erased) => self.record.state = Erased,
+            (Write::Amend { new_token, retention }, Completed(_) | Erased) => {
+                self.record = Record { token: new_token, state: Completed(content), ..self.record };
+                self.expires_in = retention;
+            }
             (Write::Keep { unsettled }, Started { term: 0, .. }) => self.expires_in = unsettled,
             (Write::AddReceipt, Started { .. }) if !self.receipts.contains(&content) => self.receipts.extend([content]),
             _ => return Reply::Lost,

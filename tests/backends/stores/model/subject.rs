@@ -203,6 +203,9 @@ impl Subject {
             Write::ReplaceToken { replaces, lease } => store.replace_token(id, &claim(lease).replacing(replaces)).await,
             Write::Erase => store.erase(id, token, &StoredResponse::not_replayable(StatusCode::OK)).await,
             Write::Forget => store.forget(id, token).await,
+            Write::Amend { new_token, retention } => {
+                store.amend(id, token, new_token, &response, retention * DAY).await
+            }
             Write::Keep { unsettled } => {
                 store.as_inspect().unwrap().keep_abandoned(id, token, unsettled * DAY).unwrap().await
             }
