@@ -5,14 +5,17 @@
 
 use std::{future::pending, pin::pin, sync::Arc};
 
-use futures_util::future::select;
-use tokio::time::sleep;
+use futures_util::future::{Either, select};
+use tokio::{
+    sync::broadcast::{Receiver, error::RecvError},
+    time::sleep,
+};
 
 use crate::{
     run::{
         rules::final_write::FinalWrite,
         state::{
-            active_runs::RunGuard,
+            active_runs::{LastLook, RunGuard},
             context::RunContext,
             engine::{Engine, FAILED_CLAIMS},
         },
@@ -67,13 +70,31 @@ impl RunContext {
         if undo().await != Some(Fenced::Lost) {
             return;
         }
-        // Most failed claims never arrive, so a drain does not wait for the further looks.
-        drop(run_guard);
+        // Most failed claims never arrive, so a drain does not wait for the pauses, and gets one more look at once.
+        let mut drains = run_guard.leave_until_drain();
         for pause in pauses {
-            sleep(policy.store_timeout.saturating_mul(*pause)).await;
-            if undo().await == Some(Fenced::Applied) {
-                return;
+            let mut pause = pin!(sleep(policy.store_timeout.saturating_mul(*pause)));
+            while !pause.is_elapsed() {
+                let _look = match select(pin!(next_drain(&mut drains)), &mut pause).await {
+                    Either::Left((look, _)) => Some(look),
+                    Either::Right(_) => None,
+                };
+                if undo().await == Some(Fenced::Applied) {
+                    return;
+                }
             }
+        }
+    }
+}
+
+/// Waits for a drain, which waits briefly for the result to be dropped.
+async fn next_drain(drains: &mut Receiver<LastLook>) -> LastLook {
+    loop {
+        match drains.recv().await {
+            Ok(look) => return look,
+            Err(RecvError::Lagged(_)) => {}
+            // The layer is gone.
+            Err(RecvError::Closed) => return pending().await,
         }
     }
 }

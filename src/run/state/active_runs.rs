@@ -10,7 +10,7 @@ use std::{
 
 use hashbrown::HashTable;
 use tokio::{
-    sync::{Notify, OwnedSemaphorePermit, oneshot},
+    sync::{Notify, OwnedSemaphorePermit, broadcast, oneshot},
     time::{Instant, timeout},
 };
 
@@ -21,11 +21,29 @@ use crate::{
 };
 
 /// The runs of one layer and its clones.
-#[derive(Default)]
 pub(crate) struct ActiveRuns {
     held: Mutex<Held>,
     live: AtomicUsize,
     idle: Notify,
+    /// Wakes the tasks that wait for a late claim.
+    drains: broadcast::Sender<LastLook>,
+}
+
+/// A drain waits until each task has dropped this, for at most [`LAST_LOOK`].
+pub(in crate::run) type LastLook = Arc<oneshot::Sender<()>>;
+
+/// Most failed claims never arrive, so they must not hold up a shutdown if the store is down again.
+const LAST_LOOK: Duration = Duration::from_secs(1);
+
+impl Default for ActiveRuns {
+    fn default() -> Self {
+        Self {
+            held: Mutex::default(),
+            live: AtomicUsize::new(0),
+            idle: Notify::new(),
+            drains: broadcast::Sender::new(1),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -67,17 +85,27 @@ impl ActiveRuns {
     /// Waits until no run is left, for at most `deadline`. Returns how many are left.
     pub(crate) async fn drain(&self, deadline: Duration) -> usize {
         let drained = async {
-            loop {
-                // Created before the check, so that no end is missed in between.
-                let idle = self.idle.notified();
-                if self.live() == 0 {
-                    break;
-                }
-                idle.await;
+            self.until_idle().await;
+            // The looks come last, because the store may execute a claim while the runs end.
+            let (look, looked) = oneshot::channel();
+            if !deadline.is_zero() && self.drains.send(Arc::new(look)).is_ok() {
+                let _ = timeout(LAST_LOOK, looked).await;
+                self.until_idle().await;
             }
         };
         let _ = timeout(deadline, drained).await;
         self.live()
+    }
+
+    async fn until_idle(&self) {
+        loop {
+            // Created before the check, so that no end is missed in between.
+            let idle = self.idle.notified();
+            if self.live() == 0 {
+                return;
+            }
+            idle.await;
+        }
     }
 
     fn live(&self) -> usize {
@@ -144,6 +172,11 @@ impl RunGuard {
     /// Returns a guard for a task that outlasts this one, so a drain waits for that task too.
     pub(in crate::run) fn another(&self) -> Self {
         self.active_runs.enter()
+    }
+
+    /// Ends this run, but only after it has subscribed to the drains, so a drain that has waited for it reaches it.
+    pub(in crate::run) fn leave_until_drain(self) -> broadcast::Receiver<LastLook> {
+        self.active_runs.drains.subscribe()
     }
 
     /// Gives up the permit while the caller waits for another run. A drain still waits for the caller, because it may

@@ -165,6 +165,35 @@ async fn a_claim_that_is_carried_out_after_it_was_given_up_is_freed_whenever_the
     }
 }
 
+/// The claim arrives after 17 s, between the looks after 15 s and after 20 s.
+#[tokio::test(start_paused = true)]
+async fn a_drain_frees_a_claim_that_has_arrived_since_the_last_look_even_while_it_waits_for_a_run() {
+    for (on_abandoned, drained_after) in [(OnAbandoned::Refuse, 18), (OnAbandoned::Rerun, 16)] {
+        let (store, slow, start) = (Watched::new(), Charges::held(), Instant::now());
+        let layer = IdempotencyLayer::new(Arc::clone(&store)).on_abandoned(on_abandoned);
+        store.claims_late.store(true, Ordering::SeqCst);
+        assert_eq!(charge(&layer, "k", &Charges::free()).await.problem(), "store-unavailable");
+        tokio::spawn(charge(&layer, "slow", &slow));
+        let after = |seconds| tokio::time::sleep_until(start + Duration::from_secs(seconds));
+        let draining = after(drained_after).then(|()| layer.drain(Duration::from_secs(60)));
+        let (left, ()) = tokio::join!(draining, after(18).map(|()| slow.let_go(1)));
+
+        assert_eq!((left, start.elapsed().as_secs()), (0, 18));
+        assert_eq!(store.inner.lookup(&record("k")).await.unwrap(), None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_claim_that_was_not_found_delays_a_drain_by_a_second_at_most() {
+    let (store, layer) = faulty();
+    store.fail_next(Operation::Claim, Fault::BeforeEffect);
+    assert_eq!(charge(&layer, "k", &Charges::free()).await.problem(), "store-unavailable");
+    sleep(Duration::from_secs(1)).await;
+    store.fail_all(Operation::Release, Fault::BeforeEffect);
+    let start = Instant::now();
+    assert_eq!((layer.drain(Duration::from_secs(60)).await, start.elapsed()), (0, Duration::from_secs(1)));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_claim_that_the_driver_repeats_runs_or_settles_its_key_once() {
     let (charges, store) = (Charges::free(), Watched::new());
