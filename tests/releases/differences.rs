@@ -96,6 +96,10 @@ const ACCEPTED: &[Accepted] = &[
         Change::Behaviour { feature: "operator", trigger: "Resume returns Ok(Done)" },
         "stores the 408 or 5xx of a handler without steps",
     ),
+    since_0_3_0(
+        Change::NewCode { code: "steps_erased", parts: &["Command(Release)"] },
+        "logs `steps_erased` for a step that has only begun",
+    ),
     // The run of a keyless request keeps the layer of a process that has crashed, whose scan then times out.
     since_0_3_0(
         Change::NewCode { code: "store_call_failed", parts: &["key: None", "Crash"] },

@@ -1,15 +1,15 @@
-//! Erases the stored responses of completed keys, or removes their records.
+//! Erases or replaces the stored responses of completed keys, or removes their records.
 
 use std::sync::Arc;
 
 use http::StatusCode;
 
-use super::settle::Settled;
+use super::settle::{Settled, unfit};
 use crate::{
     key::{IdempotencyKey, Scope},
     purge::Purge,
     response::StoredResponse,
-    run::state::coordinator::Coordinator,
+    run::{journal::last_calls::LookedUp, state::coordinator::Coordinator},
     store::{Fenced, Filter, Phase, Record, RecordId, State, StoreError, Token},
 };
 
@@ -53,12 +53,7 @@ impl Coordinator {
                 Ok(completed) => completed,
                 Err(otherwise) => return Ok(otherwise),
             };
-            if response.is_sealed() {
-                // The service could not read an unencrypted replacement.
-                return Err(StoreError::damaged(
-                    "the response is encrypted, but the store is not wrapped in `EncryptedStore`",
-                ));
-            }
+            expect_readable(&response)?;
             let status = StoredResponse::not_replayable(response.status());
             if self.with_timeout("complete", self.store.erase(id, token, &status)).await? == Fenced::Applied {
                 return Ok(Settled::Done);
@@ -124,13 +119,45 @@ impl Coordinator {
     }
 
     /// Removes a completed record, and the copies that unfinished work has of it.
-    pub(crate) async fn forget(&self, id: &RecordId) -> Result<Settled, StoreError> {
-        let token = match self.completed(id).await? {
-            Ok((token, _)) => token,
-            Err(otherwise) => return Ok(otherwise),
-        };
-        // The copies go first, so that the command can be repeated after a failure.
-        self.forget_copies(id).await?;
+    pub(crate) async fn forget(&self, id: &RecordId, as_of: Option<LookedUp>) -> Result<Settled, StoreError> {
+        let record = self.current_record(id).await?;
+        if let (Some(as_of), Some(record @ Record { state: State::Completed(_), .. })) = (as_of, &record) {
+            as_of.check(record, None, false).map_err(unfit)?;
+        }
+        match completed(record) {
+            Ok((token, _)) => {
+                // The copies go first, so that the command can be repeated after a failure.
+                self.forget_copies(id).await?;
+                self.remove_completed(id, token).await
+            }
+            Err(otherwise) => Ok(otherwise),
+        }
+    }
+
+    /// Replaces the response of the completed record that the caller has read.
+    pub(super) async fn amend(
+        &self,
+        id: &RecordId,
+        record: &Record,
+        new: &StoredResponse,
+    ) -> Result<Settled, StoreError> {
+        if let State::Completed(old) = &record.state {
+            expect_readable(old)?;
+        }
+        let token = record.token.replacement(0);
+        let amend = self.store.amend(id, record.token, token, new, self.policy.retention);
+        if self.with_write_timeout(Some(new), "complete", amend).await? == Fenced::Applied {
+            return Ok(Settled::Done);
+        }
+        Ok(match self.completed(id).await? {
+            // The store has executed the call twice.
+            Ok((current, _)) if current == token => Settled::Done,
+            Ok(_) => Settled::Completed,
+            Err(otherwise) => otherwise,
+        })
+    }
+
+    pub(super) async fn remove_completed(&self, id: &RecordId, token: Token) -> Result<Settled, StoreError> {
         Ok(match self.with_timeout("release", self.store.forget(id, token)).await? {
             Fenced::Applied => Settled::Done,
             // Do not retry, because any response in the record now may belong to a second run of the key.
@@ -140,11 +167,23 @@ impl Coordinator {
 
     /// Returns the token and the response of a completed record, and otherwise the reason why there are none.
     async fn completed(&self, id: &RecordId) -> Result<Result<(Token, StoredResponse), Settled>, StoreError> {
-        let Some(Record { token, state, .. }) = self.current_record(id).await? else { return Ok(Err(Settled::Absent)) };
-        Ok(match state {
-            State::Completed(response) => Ok((token, response)),
-            State::Abandoned { .. } => Err(Settled::Abandoned),
-            State::InFlight { .. } => Err(Settled::InFlight),
-        })
+        self.current_record(id).await.map(completed)
+    }
+}
+
+/// Fails for an encrypted response, because the service could not read an unencrypted replacement.
+fn expect_readable(response: &StoredResponse) -> Result<(), StoreError> {
+    if response.is_sealed() {
+        return Err(StoreError::damaged("the response is encrypted, but the store is not wrapped in `EncryptedStore`"));
+    }
+    Ok(())
+}
+
+fn completed(record: Option<Record>) -> Result<(Token, StoredResponse), Settled> {
+    let Record { token, state, .. } = record.ok_or(Settled::Absent)?;
+    match state {
+        State::Completed(response) => Ok((token, response)),
+        State::Abandoned { .. } => Err(Settled::Abandoned),
+        State::InFlight { .. } => Err(Settled::InFlight),
     }
 }

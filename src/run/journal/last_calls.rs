@@ -21,7 +21,7 @@ use crate::{
     fingerprint::{Digest, json},
     response::{Encoder, StoredResponse},
     store::{
-        Record, State, StoredStep, Token,
+        Phase, Record, State, StoredStep, Summary, Token,
         steps::{Flag, name_hash},
     },
 };
@@ -120,12 +120,29 @@ impl LastCalls {
 }
 
 impl LookedUp {
-    /// Returns this record's attempt. A lookup is inconclusive unless the record is abandoned, so any other record
-    /// gives attempt 0, which `check` rejects.
+    /// Returns this record's attempt. A lookup is inconclusive if the record is in flight, so such a record gives
+    /// attempt 0, which `check` rejects.
     #[must_use]
     pub fn of(record: &Record) -> Self {
-        let attempt = if let State::Abandoned { .. } = record.state { record.attempt } else { 0 };
+        let attempt = if let State::InFlight { .. } = record.state { 0 } else { record.attempt };
         Self { attempt, series: Some(series(record)) }
+    }
+
+    /// Returns a listed record's attempt without a lookup, or `None` if it is in flight. Any takeover outdates it.
+    #[must_use]
+    pub fn listed(summary: &Summary) -> Option<Self> {
+        let series = match summary.phase {
+            Phase::InFlight { .. } => return None,
+            Phase::Abandoned { .. } => tag(summary.token?),
+            Phase::Completed { .. } => !tag(summary.token?),
+        };
+        Some(Self { attempt: summary.attempt, series: Some(series) })
+    }
+
+    /// Returns whether this is an `attempt_id`. A number can also match a later record of the same key.
+    #[must_use]
+    pub fn is_exact(self) -> bool {
+        self.series.is_some()
     }
 
     /// Checks that the lookup still holds for the step with this name, or else for the whole key.
@@ -134,16 +151,22 @@ impl LookedUp {
     ///
     /// Returns a message that explains why the lookup is outdated.
     pub fn check(self, record: &Record, step: Option<&str>, is_retraction: bool) -> Result<(), String> {
+        if let State::Completed(response) = &record.state {
+            let why = || outdated(&format!("it did not show this response of the key, {}", response.status()));
+            return if self == Self::of(record) { Ok(()) } else { Err(why()) };
+        }
         let calls = LastCalls::of(record);
         let attempt = self.attempt;
         let last = step.map_or(calls.any, |name| calls.of_step(name));
         let is_settled = |stored: &StoredStep| Some(stored.name()) == step && stored.flags.has(Flag::Settled);
         let has_result = || record.decode_steps().is_ok_and(|steps| steps.iter().any(is_settled));
+        // A listing that could not read the steps has identified the attempt by its token.
+        let is_foreign = |own| own != series(record) && own != tag(record.token);
         let why = match step {
             _ if attempt == 0 => "the key was not abandoned at that time".to_owned(),
             Some(name) if last > attempt => format!("attempt {last} may have called the step {name:?} since"),
             None if last > attempt => format!("attempt {last} may have had a side effect since"),
-            _ if attempt > record.attempt || self.series.is_some_and(|own| own != series(record)) => {
+            _ if attempt > record.attempt || self.series.is_some_and(is_foreign) => {
                 format!(
                     "this record has had no such attempt {attempt}, so the key may have been released and run again"
                 )
@@ -212,7 +235,7 @@ impl FromStr for LookedUp {
             };
             Some(Self { attempt: attempt.parse().ok().filter(|attempt| *attempt > 0)?, series })
         };
-        parse().ok_or("must be the `attempt` or the `attempt_id` that `list` or `show` has printed")
+        parse().ok_or("must be the attempt ID that `list` or `show` has printed, such as 1-5f0c2a9e")
     }
 }
 
@@ -228,6 +251,10 @@ fn lookup_entry(name: &str) -> String {
 
 /// Returns a record's series, which does not depend on its attempt number.
 fn series(record: &Record) -> u32 {
+    // A slow run can complete its abandoned record with the same token, and that must outdate a lookup too.
+    if let State::Completed(_) = record.state {
+        return !tag(record.token);
+    }
     let mut calls = LastCalls::assumed(record.token, u32::MAX);
     calls.read(record.steps.as_ref());
     calls.series

@@ -28,7 +28,8 @@ use crate::{
 const MAX_BATCH: usize = 256;
 
 pub(crate) const GONE: &str = "the receipts table is missing. Restore it if you can, because without it, retries of \
-    interrupted runs would repeat their commits. Otherwise settle those runs' keys, and then run `migrate_receipts`";
+    interrupted runs would repeat their commits. Otherwise finish the work of those runs manually before you settle \
+    their keys, and then run `migrate_receipts`";
 
 pub(crate) type Found = Result<Option<Vec<StoredResponse>>, StoreError>;
 

@@ -213,12 +213,14 @@ async fn a_retracted_step_whose_key_is_long_forgotten_is_repeated_like_a_new_one
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_release_warns_of_the_finished_steps_that_it_erases() {
+async fn a_release_warns_of_the_begun_and_finished_steps_that_it_erases() {
     let ((log, _guard), store) = (Log::start(), Arc::new(MemoryStore::new()));
     let layer = resumable(store.clone());
     pay(&layer, &["a"], &Runs::default()).await;
     done(layer.release(&id("k")).await);
-    assert_eq!(log.events("steps_erased", &[]), [""; 0]);
+    assert_eq!(log.events("steps_erased", &["WARN"]).len(), 1, "{}", log.text());
+    // The warning is throttled.
+    advance(HOUR).await;
     for (name, is_once) in [("charge", false), ("payout", true)] {
         send::<1, _>(&layer, async move |attempt| step(&attempt, name, &Runs::default()).await.and(FAILED)).await;
         done(if is_once { Once::new(store.clone()).release(&id("k")).await } else { layer.release(&id("k")).await });
