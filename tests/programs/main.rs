@@ -14,15 +14,18 @@ mod cli {
     mod forgetting;
     mod half_done;
     mod key_variable;
+    mod million;
     mod outage;
     mod outdated_findings;
     pub(crate) mod program;
     mod prompts;
     mod redis_listings;
+    mod repeats;
     mod runbook;
     mod safeguards;
     mod signals;
     mod sqlite_files;
+    mod stored_errors;
     mod stuck;
     mod usage;
 }

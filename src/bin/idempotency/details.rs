@@ -1,16 +1,12 @@
-//! Adds to a listed record what only a lookup shows: its `attempt_id`, and whether the recovery scan will delete it.
+//! Adds to a listed abandoned record what only a lookup shows: whether the recovery scan will delete it, and an
+//! `attempt_id` that outlasts the attempts which call no step.
 
-use serde_json::Value;
 use tower_idempotency::{
-    listing::{self, LookedUp},
+    listing::{self, Entry, LookedUp},
     store::{Filter, Inspect, Phase, Record, RecordId, State, Summary},
 };
 
-use crate::{
-    failure::Failure,
-    half_done::may_have_work,
-    output::{self, print_error},
-};
+use crate::{failure::Failure, output::print_error};
 
 pub(crate) struct Details<'a> {
     store: &'a dyn Inspect,
@@ -25,27 +21,22 @@ impl<'a> Details<'a> {
         Self { store, filter, has_failed: false, has_warned: false }
     }
 
-    /// Returns the row and the document of a record.
-    pub(crate) async fn describe(&mut self, summary: &Summary) -> (String, Value) {
-        let mut summary = summary.clone();
-        let mut attempt_id = None;
-        if matches!(summary.phase, Phase::Abandoned { .. }) {
-            let expiry = listing::expiry_without_work(&summary);
-            let found = if self.has_failed { None } else { self.look_up(&summary).await.ok() };
+    /// Corrects the expiry of a record, and returns its `attempt_id`.
+    pub(crate) async fn complete(&mut self, summary: &mut Summary) -> Option<LookedUp> {
+        if let Phase::Abandoned { .. } = summary.phase {
+            let expiry = listing::expiry_without_work(summary);
+            let found = if self.has_failed { None } else { self.look_up(summary).await.ok() };
             self.has_failed = found.is_none();
             if let Some(Some((looked_up, has_work))) = found {
-                attempt_id = Some(looked_up.to_string());
                 summary.expires_in = if has_work { summary.expires_in } else { expiry };
-            } else if self.has_failed && !self.has_warned && expiry != summary.expires_in {
+                return Some(looked_up);
+            }
+            if self.has_failed && !self.has_warned && expiry != summary.expires_in {
                 self.has_warned = true;
                 print_error("warning: a lookup has failed, so abandoned keys may expire sooner than this list shows");
             }
         }
-        let mut document = output::record(&summary);
-        if let Some(attempt_id) = attempt_id {
-            document["attempt_id"] = attempt_id.into();
-        }
-        (output::row(&summary), document)
+        LookedUp::listed(summary)
     }
 
     /// Returns the listed attempt, and whether it may have work. Returns `None` if the record has changed or is
@@ -61,5 +52,20 @@ impl<'a> Details<'a> {
             Err(error) if !error.is_damaged() => Err(error.into()),
             _ => Ok(None),
         }
+    }
+}
+
+/// Returns whether an abandoned record has a step or a receipt, or cannot be read.
+async fn may_have_work(store: &dyn Inspect, id: &RecordId, record: &Record) -> Result<bool, Failure> {
+    let is_harmless = |entries: Vec<Entry>| entries.iter().all(|entry| entry.stage.is_harmless());
+    if !listing::has_empty_list(record) && !listing::entries(id, record, &[]).is_ok_and(is_harmless) {
+        return Ok(true);
+    }
+    if !store.keeps_receipts().await? {
+        return Ok(false);
+    }
+    match store.receipts(id, record.token).await {
+        Err(error) if error.is_damaged() => Ok(true),
+        receipts => Ok(receipts?.is_none_or(|receipts| !receipts.is_empty())),
     }
 }

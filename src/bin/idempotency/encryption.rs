@@ -27,10 +27,8 @@ pub(crate) fn wrap(store: Arc<dyn Inspect>, keys: EncryptionKeys) -> Arc<dyn Ins
 /// Reads the keys from the options, or else from the environment.
 pub(crate) fn keys(options: &Options) -> Result<Option<Keys>, Failure> {
     // A bad variable must not stop a command that decrypts nothing, such as a nightly purge.
-    let needs_keys = match &options.command {
-        Command::List(listing) => listing.half_done,
-        command => !matches!(command, Command::Stats(_) | Command::Forget(_) | Command::Purge),
-    };
+    // `list` and `stats` need the keys, because an `attempt_id` can depend on the steps.
+    let needs_keys = !matches!(options.command, Command::Forget(_) | Command::Purge);
     if let Some(list) = env::var_os(VARIABLE).filter(|_| needs_keys && options.encryption_key.is_empty()) {
         let parse = |list: &str| list.parse().map_err(|error| Failure::Usage(format!("{VARIABLE}: {error}")));
         let list = list.to_string_lossy();

@@ -1,19 +1,21 @@
 //! The commands that change a completed record: `erase` and `forget`.
 
+use http::StatusCode;
 use serde_json::json;
 use tower_idempotency::{
     Erased, IdempotencyLayer, Scope, Settled,
-    store::{Inspect, RecordId, State, Token},
+    store::{Inspect, Record, RecordId, State},
 };
 
 use crate::{
     confirm::confirm,
-    failure::Failure,
-    options::{Erasure, Options},
+    failure::{Failure, refused, with_causes},
+    options::{Erasure, Forgetting, Options},
     output::{Output, print_error},
     quote,
     read::absent,
     sealing::check_encryption,
+    settle::expect_id,
     store::{self, Backend},
 };
 
@@ -57,15 +59,21 @@ async fn erase_scope(options: &Options, backend: Backend, scope: &Scope, output:
     Ok(output.print(&format!("erased {completed} responses in the scope {name}"), &document)?)
 }
 
-pub(crate) async fn forget(options: &Options, id: &RecordId, output: &mut Output) -> Result<(), Failure> {
+pub(crate) async fn forget(options: &Options, forgetting: &Forgetting, output: &mut Output) -> Result<(), Failure> {
+    let id = &forgetting.id.record();
     let store = store::open(options).await?.without_keys;
     let key = quote::key(id.key());
-    let token = completed(&*store, id).await?;
+    let (record, status) = completed(&*store, id).await?;
+    forgetting.attempt.map_or(Ok(()), |attempt| attempt.check(&record, None, false)).map_err(refused)?;
     let effect = format!("next request with {key} runs again as attempt 1");
-    confirm(options, &format!("The {effect}, and repeats all its side effects. Forget this key?"))?;
-    // Forgets only the run that the operator was asked about.
-    let is_same = store.lookup(id).await?.is_some_and(|record| record.token == token);
-    if !is_same || IdempotencyLayer::new(store).forget(id).await? != Settled::Done {
+    let warning = format!("The key has the response {status}. The {effect}, and repeats all its side effects.");
+    expect_id(forgetting.attempt)?;
+    confirm(options, &format!("{warning} Forget this key?"))?;
+    let forgotten = match IdempotencyLayer::new(store).as_of(&record).forget(id).await {
+        Err(error) if error.is_rejected() => return Err(refused(with_causes(&error))),
+        forgotten => forgotten?,
+    };
+    if forgotten != Settled::Done {
         return Err(Failure::Unchanged(format!(
             "the record of the key {key} was removed or replaced in the meantime; `idempotency show` tells you more"
         )));
@@ -74,11 +82,11 @@ pub(crate) async fn forget(options: &Options, id: &RecordId, output: &mut Output
     Ok(output.print(&format!("forgotten: the {effect}"), &document)?)
 }
 
-/// Returns the completed record's fencing token. If there is none, this fails before the operator is asked anything.
-async fn completed(store: &dyn Inspect, id: &RecordId) -> Result<Token, Failure> {
+/// Returns the completed record and its status. If there is none, this fails before the operator is asked anything.
+async fn completed(store: &dyn Inspect, id: &RecordId) -> Result<(Record, StatusCode), Failure> {
     let record = store.lookup(id).await?.ok_or_else(|| absent(id))?;
-    match record.state {
-        State::Completed(_) => Ok(record.token),
+    match &record.state {
+        State::Completed(response) => Ok((record.clone(), response.status())),
         State::Abandoned { .. } => Err(unchanged(id, Settled::Abandoned)),
         State::InFlight { .. } => Err(unchanged(id, Settled::InFlight)),
     }
@@ -87,7 +95,7 @@ async fn completed(store: &dyn Inspect, id: &RecordId) -> Result<Token, Failure>
 fn unchanged(id: &RecordId, outcome: Settled) -> Failure {
     let reason = match outcome {
         Settled::Absent => return absent(id),
-        Settled::Abandoned => "its run was interrupted; settle or release it",
+        Settled::Abandoned => "its run was interrupted; `idempotency show` prints what it has done",
         _ => "its request is still running",
     };
     Failure::Unchanged(format!(

@@ -6,13 +6,13 @@ use serde_json::{Value, json};
 use tower_idempotency::{
     Scope,
     listing::{self, Entry, LookedUp, Stage},
-    store::{Inspect, Record, RecordId, State, StoredStep, Summary},
+    store::{Inspect, RecordId, State, StoredStep, Summary},
 };
 
 use crate::{failure::Failure, output, quote::word};
 
 /// The width of a row up to its steps.
-const WIDTH: usize = 108;
+const WIDTH: usize = 112;
 
 /// The steps and receipts of an interrupted record. `None` stands for what cannot be read.
 #[derive(Default)]
@@ -25,21 +25,29 @@ pub(crate) struct HalfDone {
     attempt: Option<LookedUp>,
 }
 
-impl HalfDone {
-    /// Returns `None` if the record has no step and no receipt, or is no longer abandoned. A record that cannot be read
-    /// may have some, so it counts as partially completed.
-    pub(crate) async fn of(
-        store: &dyn Inspect,
-        summary: &Summary,
-        wanted: Option<&Scope>,
-    ) -> Result<Option<Self>, Failure> {
+/// Why an abandoned record needs an operator. A stuck key without work can have both reasons.
+#[derive(Default)]
+pub(crate) struct Trouble {
+    /// Its attempt, if it has no work and its retries are rejected.
+    pub(crate) blocked: Option<LookedUp>,
+    pub(crate) half_done: Option<HalfDone>,
+}
+
+impl Trouble {
+    /// Finds no trouble if a retry simply runs again, or if the record is no longer abandoned. A record that cannot be
+    /// read may have steps, so it counts as partially completed.
+    pub(crate) async fn of(store: &dyn Inspect, summary: &Summary, wanted: Option<&Scope>) -> Result<Self, Failure> {
+        let unreadable = || {
+            let half_done = HalfDone { attempt: LookedUp::listed(summary), ..HalfDone::default() };
+            Self { blocked: None, half_done: Some(half_done) }
+        };
         // A listing omits a scope that is too long.
-        let Some(scope) = summary.scope.as_ref().or(wanted) else { return Ok(Some(Self::default())) };
+        let Some(scope) = summary.scope.as_ref().or(wanted) else { return Ok(unreadable()) };
         let id = RecordId::new(scope.clone(), summary.key.clone());
         let record = match store.lookup(&id).await {
             Ok(Some(record)) if matches!(record.state, State::Abandoned { .. }) => record,
-            Ok(_) => return Ok(None),
-            Err(error) if error.is_damaged() => return Ok(Some(Self::default())),
+            Ok(_) => return Ok(Self::default()),
+            Err(error) if error.is_damaged() => return Ok(unreadable()),
             Err(error) => return Err(error.into()),
         };
         let stored = if store.keeps_receipts().await? { store.receipts(&id, record.token).await? } else { None };
@@ -50,16 +58,20 @@ impl HalfDone {
             steps.retain(|step| receipts.iter().flatten().all(|receipt| receipt.name() != step.name()));
         }
         let entries = listing::entries(&id, &record, &stored).ok();
-        let is_untouched =
-            entries.as_ref().is_some_and(|entries| entries.iter().all(|entry| entry.stage.is_harmless()));
-        Ok((!is_untouched || listing::stuck(summary).is_some()).then_some(Self {
-            steps,
-            receipts,
-            entries,
-            attempt: Some(LookedUp::of(&record)),
-        }))
+        let is_untouched = match &entries {
+            Some(entries) => entries.iter().all(|entry| entry.stage.is_harmless()),
+            None => listing::has_empty_list(&record) && stored.is_empty(),
+        };
+        let attempt = Some(LookedUp::of(&record));
+        let is_half_done = !is_untouched || listing::stuck(summary).is_some();
+        Ok(Self {
+            blocked: attempt.filter(|_| is_untouched && listing::is_blocked(summary, &record)),
+            half_done: is_half_done.then_some(HalfDone { steps, receipts, entries, attempt }),
+        })
     }
+}
 
+impl HalfDone {
     pub(crate) fn heading() -> String {
         format!("{:<WIDTH$} STEPS", output::heading())
     }
@@ -80,36 +92,21 @@ impl HalfDone {
             format!("{} ({note})", word(&entry.name))
         };
         let steps = self.entries.as_ref().map(|entries| Vec::from_iter(entries.iter().map(describe)).join(", "));
-        format!("{:<WIDTH$} {}", output::row(summary), steps.as_deref().unwrap_or("(encrypted or unreadable)"))
+        format!(
+            "{:<WIDTH$} {}",
+            output::row(summary, self.attempt),
+            steps.as_deref().unwrap_or("(encrypted or unreadable)")
+        )
     }
 
     pub(crate) fn document(&self, summary: &Summary) -> Value {
         let describe = |step: &StoredStep| json!({ "name": step.name(), "is_finished": step.is_finished() });
-        let mut document = output::record(summary);
-        if let Some(attempt) = self.attempt {
-            document["attempt"] = attempt.attempt.into();
-            document["attempt_id"] = attempt.to_string().into();
-        }
+        let mut document = output::record(summary, self.attempt);
         document["steps"] = self.steps.as_ref().map_or(Value::Null, |steps| steps.iter().map(describe).collect());
         document["receipts"] = self.receipts.iter().map(|receipt| receipt.as_ref().map(describe)).collect();
         document["unfinished"] = steps_at(Stage::InDoubt, self.entries.as_deref());
         document["settled"] = steps_at(Stage::Settled, self.entries.as_deref());
         document
-    }
-}
-
-/// Returns whether an abandoned record has a step or a receipt, or cannot be read.
-pub(crate) async fn may_have_work(store: &dyn Inspect, id: &RecordId, record: &Record) -> Result<bool, Failure> {
-    let is_harmless = |entries: Vec<Entry>| entries.iter().all(|entry| entry.stage.is_harmless());
-    if !listing::has_empty_list(record) && !listing::entries(id, record, &[]).is_ok_and(is_harmless) {
-        return Ok(true);
-    }
-    if !store.keeps_receipts().await? {
-        return Ok(false);
-    }
-    match store.receipts(id, record.token).await {
-        Err(error) if error.is_damaged() => Ok(true),
-        receipts => Ok(receipts?.is_none_or(|receipts| !receipts.is_empty())),
     }
 }
 

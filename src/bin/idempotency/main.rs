@@ -17,13 +17,16 @@ mod maintain;
 mod options;
 mod outcome;
 mod output;
+mod progress;
 mod quote;
 mod read;
 mod response_json;
 mod resume;
 mod sealing;
 mod settle;
+mod stats;
 mod store;
+mod work;
 
 use std::process::ExitCode;
 
@@ -54,7 +57,7 @@ async fn run(options: &Options) -> Result<(), Failure> {
         Command::Migrate(tables) => maintain::migrate(options, tables.receipts, output).await?,
         Command::Schema(tables) => maintain::schema(options, tables.receipts, output).await?,
         Command::List(listing) => read::list(options, listing, output).await?,
-        Command::Stats(selection) => read::stats(options, selection, output).await?,
+        Command::Stats(selection) => stats::stats(options, selection, output).await?,
         Command::Show(selection) => read::show(options, selection, output).await?,
         Command::SettleStep(settlement) => resume::settle_step(options, settlement, output).await?,
         Command::RetractStep(step) => resume::retract_step(options, step, output).await?,
@@ -63,7 +66,7 @@ async fn run(options: &Options) -> Result<(), Failure> {
         Command::Settle(settlement) => settle::settle(options, settlement, output).await?,
         Command::Release(release) => settle::release(options, release, output).await?,
         Command::Erase(erasure) => forget::erase(options, erasure, output).await?,
-        Command::Forget(id) => forget::forget(options, &id.record(), output).await?,
+        Command::Forget(forgetting) => forget::forget(options, forgetting, output).await?,
         Command::Purge => maintain::purge(options, output).await?,
     }
     output.flush()?;

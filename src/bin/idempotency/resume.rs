@@ -19,12 +19,16 @@ use crate::{
     quote::{self, word},
     read::stored_receipts,
     sealing::check_encryption,
-    settle::{abandoned, expect_done, expect_same},
+    settle::{abandoned, expect_done, expect_id, expect_same},
     store,
 };
 
 const UNRECORDED_STEP: &str = "if a version before 0.2 has left this key, a later step may have begun without being \
     recorded, and the next attempt would repeat it";
+
+/// Manual writes are made twice if an attempt follows, so the runbook's section ends the key.
+const MANUALLY: &str = "read \"Before you settle or release a key\" in docs/reconciling.md, because work that you do \
+    manually is safe only together with `settle`";
 
 /// An operator's change to a key. The string is the step's name.
 pub(crate) enum Change {
@@ -143,8 +147,7 @@ impl<'a> Checked<'a> {
         let receipts = stored_receipts(store, id, &record).await?;
         let Ok(entries) = listing::entries(id, &record, &receipts) else {
             return Err(Failure::Usage(
-                "the steps of this key are encrypted or damaged; add the --encryption-key that they were written with, \
-                 or settle the key"
+                "the steps of this key are encrypted or damaged; add the --encryption-key that they were written with"
                     .to_owned(),
             ));
         };
@@ -156,6 +159,7 @@ impl<'a> Checked<'a> {
             warnings.extend(looked_up.check_result(&record, name, result.get(), may_correct).map_err(refused)?);
         }
         looked_up.check(&record, step, matches!(change, Change::Retract(_))).map_err(refused)?;
+        expect_id(Some(looked_up))?;
         let has_work = step.is_some() || entries.iter().any(|entry| !entry.stage.is_harmless());
         let outlook = Outlook::of(id, &record, &receipts, has_work);
         // Only a recovery function or a step's start time shows that each step was recorded before it began.
@@ -168,7 +172,7 @@ impl<'a> Checked<'a> {
         for name in void.iter().map(|entry| word(&entry.name)) {
             warnings.push(format!(
                 "the result of {name} is void, so every attempt that calls it fails. Unless the handler now skips it, \
-                 finish the work manually and `settle` the key"
+                 {MANUALLY}"
             ));
         }
         let is_left = |entry: &Entry| entry.stage == Stage::InDoubt && Some(&*entry.name) != step;
@@ -217,11 +221,11 @@ impl<'a> Checked<'a> {
             ),
             (true, false) => format!(
                 "{done}: only a retry continues {key}, because no recovery function handles it. Have the client resend \
-                 the request, or make the missing writes manually and `settle` the key"
+                 the request. If it cannot, {MANUALLY}"
             ),
             (false, false) => format!(
                 "{done}, but nothing continues {key}, because no client knows this key and no recovery function \
-                 handles it. Make the missing writes manually or undo its side effects, and then `settle` the key"
+                 handles it. To finish or undo its work, {MANUALLY}"
             ),
         })
     }

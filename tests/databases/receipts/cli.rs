@@ -46,7 +46,9 @@ async fn the_program_creates_and_shows_receipts_and_never_releases_one() {
 
         claimed(&shop.store, "empty").await;
         shop.end_lease("empty").await;
-        idempotency(&shop, "release empty --scope tenant --yes", SUCCESS);
+        let shown: Value = idempotency(&shop, "show empty --scope tenant --json", SUCCESS).parse().unwrap();
+        let attempt = shown["attempt_id"].as_str().unwrap();
+        idempotency(&shop, &format!("release empty --scope tenant --attempt {attempt} --yes"), SUCCESS);
         assert_eq!(shop.store.lookup(&id("empty")).await.unwrap(), None);
     }
 }
@@ -55,7 +57,10 @@ async fn the_program_creates_and_shows_receipts_and_never_releases_one() {
 async fn the_program_releases_no_key_with_a_receipt_that_it_may_not_read() {
     for shop in Shop::servers().await {
         shop.post("k", charge_and_fail).await;
-        let printed = idempotency(&shop.clerk().await.0, "release k --scope tenant --erase-steps --yes", STORE_FAILED);
+        let shown: Value = idempotency(&shop, "show k --scope tenant --json", SUCCESS).parse().unwrap();
+        let attempt = shown["attempt_id"].as_str().unwrap();
+        let release = format!("release k --scope tenant --attempt {attempt} --erase-steps --yes");
+        let printed = idempotency(&shop.clerk().await.0, &release, STORE_FAILED);
         assert!(printed.contains("idempotency_keys_receipts"), "{printed}");
         assert_eq!((shop.post("k", charge).await, shop.charges().await.len()), (200, 1));
     }

@@ -1,5 +1,4 @@
-//! An operator lists the keys that a crash has blocked and the stored server errors, and resolves the former with
-//! `apply`.
+//! An operator lists the keys that a crash has blocked, and resolves them with `apply`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,19 +23,19 @@ use crate::cli::{
 };
 
 const DAY: f64 = 86_400.0;
-const APPLY: [&str; 4] = ["apply", "--yes", "--retention", "2days"];
-const RELEASE: &str = r#""action": "release""#;
+pub(super) const APPLY: [&str; 4] = ["apply", "--yes", "--retention", "2days"];
+pub(super) const RELEASE: &str = r#""action": "release""#;
 
-type Layer = IdempotencyLayer<Arc<dyn Store>>;
+pub(super) type Layer = IdempotencyLayer<Arc<dyn Store>>;
 
-fn recommended(store: impl Store) -> Layer {
+pub(super) fn recommended(store: impl Store) -> Layer {
     let layer = IdempotencyLayer::new(Arc::new(store) as Arc<dyn Store>);
     layer.recommended().scope(|_| Some("shop".into())).store_timeout(PATIENCE)
 }
 
 /// Sends a request whose handler decides something, and then responds with this status, or else panics. Returns the
 /// status, the content type and the body.
-async fn send(layer: &Layer, key: &str, status: Option<u16>) -> Option<String> {
+pub(super) async fn send(layer: &Layer, key: &str, status: Option<u16>) -> Option<String> {
     let handler = async move |attempt: Attempt| {
         attempt.decide("price", async || Ok::<_, ()>(7)).await.unwrap();
         StatusCode::from_u16(status.unwrap_or_else(|| std::panic::resume_unwind(Box::new(())))).unwrap()
@@ -49,7 +48,7 @@ async fn send(layer: &Layer, key: &str, status: Option<u16>) -> Option<String> {
 }
 
 /// Blocks these keys, and returns their listed lines in the same order.
-async fn block<const N: usize>(program: &Program, layer: &Layer, keys: [&str; N]) -> [Value; N] {
+pub(super) async fn block<const N: usize>(program: &Program, layer: &Layer, keys: [&str; N]) -> [Value; N] {
     for key in keys {
         assert_eq!(send(layer, key, None).await, None);
     }
@@ -57,7 +56,7 @@ async fn block<const N: usize>(program: &Program, layer: &Layer, keys: [&str; N]
     keys.map(|key| listed.iter().find(|line| line["key"] == key).unwrap().clone())
 }
 
-fn settle(listed: &Value, response: &str) -> String {
+pub(super) fn settle(listed: &Value, response: &str) -> String {
     finding(listed, &format!(r#""action": "settle", "response": {response}"#))
 }
 
@@ -81,7 +80,7 @@ async fn resolves_in_bulk(program: &Program, store: impl Store) {
 
     let file = settle(&paid, r#"{"status": 201, "body": {"id": 18446744073709551617}}"#) + &finding(&unpaid, RELEASE);
     let dry_run = program.feed(&[&APPLY[..], &["--dry-run"]].concat(), &file);
-    assert!(dry_run.code == Some(0) && has_all(&dry_run.out, &["1 released", "1 settled"]), "{dry_run:?}");
+    assert!(dry_run.code == Some(0) && has_all(&dry_run.out, &["1 to release", "1 to settle"]), "{dry_run:?}");
     for expected in [[2, 0, 0, 0, 0], [0, 2, 0, 0, 0]] {
         let ran = program.feed(&APPLY, &file);
         assert_eq!((ran.code, outcomes(&ran.error)), (Some(0), expected), "{ran:?}");

@@ -89,7 +89,7 @@ async fn handles_long_keys(program: &Program, store: &impl Store) {
         assert!(program.json(&["list", "--scope", "long"]).iter().any(|record| record["key"] == **key));
     }
     program.says(&["settle", &paid, "--scope", "long", "--status", "201", "--yes"]);
-    program.says(&["release", &format!("\"{unpaid}\""), "--scope", "long", "--yes"]);
+    program.says(&["release", &format!("\"{unpaid}\""), "--scope", "long", "--yes", &program.attempt("long", &unpaid)]);
     let left = program.json(&["list", "--scope", "long"]);
     assert_eq!((left.len(), &left[0]["key"], &left[0]["status"]), (1, &json!(paid), &json!("completed")));
 }
@@ -190,7 +190,10 @@ fn refuses(program: &Program) {
     program.refuses(&["show", "abandoned", "--scope", "-"], 3, &["\"-\"", "--scope"]);
     // Nobody is there to answer.
     program.refuses(&["settle", "abandoned", "--scope", SCOPE, "--status", "200"], 2, &["--yes"]);
-    program.refuses(&["release", "abandoned", "--scope", SCOPE], 2, &["--yes"]);
+    program.refuses(&["release", "abandoned", "--scope", SCOPE, &program.attempt(SCOPE, "abandoned")], 2, &["--yes"]);
+    for inexact in [&[][..], &["--attempt", "1"]] {
+        program.refuses(&[&["release", "abandoned", "--scope", SCOPE, "--yes"], inexact].concat(), 2, &["--attempt"]);
+    }
     assert_eq!(program.json(&["show", "abandoned", "--scope", SCOPE])[0]["status"], "abandoned");
 }
 
@@ -218,8 +221,9 @@ async fn settles(program: &Program, store: impl Store) {
     assert_eq!(program.json(&show)[0]["steps"], json!([step]));
 
     let body: Vec<u8> = (0..=255).collect();
-    let mut command =
-        program.command(&["settle", "pay-1", "--scope", SCOPE, "--status", "202", "--retention", "1d", "--yes"]);
+    let settle = ["settle", "pay-1", "--scope", SCOPE, "--status", "202", "--retention", "1d", "--yes"];
+    program.refuses(&settle, 3, &["reserve", "--erase-steps"]);
+    let mut command = program.command(&[&settle[..], &["--erase-steps"]].concat());
     command.args(["--header", "content-type: application/x-receipt", "--header", "x-by: a", "--header", "x-by: b"]);
     let mut settling = command.args(["--body", "-"]).stdin(Stdio::piped()).spawn().unwrap();
     settling.stdin.take().unwrap().write_all(&body).unwrap();
@@ -239,7 +243,15 @@ async fn releases(program: &Program, store: impl Store) {
     let service = Service::start(store).await;
     assert_eq!(service.charge("pay-2").await.status, StatusCode::GATEWAY_TIMEOUT);
     program.refuses(&["release", "pay-2", "--scope", SCOPE, "--yes"], 3, &["reserve", "--erase-steps"]);
-    let released = program.json(&["release", "pay-2", "--scope", SCOPE, "--yes", "--erase-steps"]);
+    let released = program.json(&[
+        "release",
+        "pay-2",
+        "--scope",
+        SCOPE,
+        "--yes",
+        "--erase-steps",
+        &program.attempt(SCOPE, "pay-2"),
+    ]);
     assert_eq!(released, [json!({ "scope": SCOPE, "key": "pay-2", "outcome": "released" })]);
     assert_eq!(service.charge("pay-2").await.text(), "attempt 1");
     assert_eq!(service.runs.total(), 2);

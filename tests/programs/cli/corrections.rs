@@ -55,7 +55,7 @@ impl Case<'_> {
     }
 
     async fn record(&self, listed: &Record, step: &str, result: &str) -> Effect {
-        let attempt = listed.attempt.to_string();
+        let attempt = tower_idempotency::listing::LookedUp::of(listed).to_string();
         let action = if result == RETRACT { "retract-step" } else { "settle-step" };
         let ran = match self.tool {
             Tool::Library => return self.record_in_rust(listed, step, result).await,

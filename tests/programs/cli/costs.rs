@@ -27,19 +27,16 @@ async fn no_command_on_one_key_scans_redis() {
     for (store, options) in [(Arc::new(plain.clone()) as Arc<dyn Store>, &[][..]), (Arc::new(encrypted), &[&*key])] {
         let program = Program::on(&server.url()).with(options).with(&["--scope", "shop", "--yes"]);
         charge(store.clone(), "k").await;
-        let commands = [
-            "retract-step k charge --attempt 1",
-            "settle-step k charge --attempt 2 --result 7",
-            "resume k --attempt 3",
-        ];
-        for command in
-            commands.into_iter().chain(["show k", "settle k --result 7 --retention 1d", "erase k", "forget k"])
-        {
+        for command in ["retract-step k charge", "settle-step k charge --result 7", "resume k"] {
+            program.says(&Vec::from_iter(command.split(' ').chain([&*program.attempt("shop", "k")])));
+        }
+        for command in ["show k", "settle k --result 7 --retention 1d --erase-steps", "erase k"] {
             program.says(&Vec::from_iter(command.split(' ')));
             assert_eq!(scans(), 0, "{command} {options:?}");
         }
+        program.says(&["forget", "k", &program.attempt("shop", "k")]);
         charge(store, "k").await;
-        program.says(&["release", "k"]);
+        program.says(&["release", "k", "--erase-steps", &program.attempt("shop", "k")]);
         assert_eq!(scans(), 0);
     }
     // A record without steps does not show whether the service encrypts, so one page of the scope and of the store do.

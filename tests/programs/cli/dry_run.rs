@@ -36,7 +36,7 @@ async fn a_dry_run_counts_by_step_action_and_kind_of_result_and_changes_no_byte(
     let ran = program.run(&["apply", file.to_str().unwrap(), "--dry-run"]);
     assert!(ran.code == Some(0) && outcomes(&ran.error) == [5, 0, 0, 0, 0], "{ran:?}");
     let counts =
-        ["charge: 2 settled as null\n", "charge: 1 settled as a string\n", "charge: 1 retracted\n", "1 resumed"];
+        ["charge: 2 to settle as null\n", "charge: 1 to settle as a string\n", "charge: 1 to retract\n", "1 to resume"];
     assert!(has_all(&ran.out, &counts), "{ran:?}");
     assert_eq!(program.feed(&["apply", "--dry-run"], &text).out, ran.out);
     let ran = program.feed(&["apply", "--dry-run", "--json", "--yes"], &text);
@@ -108,7 +108,7 @@ async fn a_dry_run_reports_invalid_and_outdated_lines_and_quotes_the_names_of_st
     let text = finding(&listed, r#""action": "retract-step", "step": "pay\u001b[2J""#) + "{}\n";
     let ran = program.feed(&["apply", "--dry-run"], &text);
     assert_eq!((ran.code, outcomes(&ran.error)), (Some(2), [0, 0, 1, 1, 0]), "{ran:?}");
-    assert!(ran.out.contains(r"$'pay\033[2J': 1 retracted") && !ran.out.contains('\x1b'), "{ran:?}");
+    assert!(ran.out.contains(r"$'pay\033[2J': 1 to retract") && !ran.out.contains('\x1b'), "{ran:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,5 +121,8 @@ async fn a_dry_run_counts_successes_and_business_errors_separately() {
     let settle = |(line, result)| finding(line, &format!(r#""action": "settle-step", "result": {result}"#));
     let text = String::from_iter(listed(&program).iter().zip(results).map(settle));
     let ran = program.feed(&["apply", "--dry-run"], &text);
-    assert!(has_all(&ran.out, &["1 settled as Ok\n", "2 settled as Err\n", "1 settled as an object\n"]), "{ran:?}");
+    assert!(
+        has_all(&ran.out, &["1 to settle as Ok\n", "2 to settle as Err\n", "1 to settle as an object\n"]),
+        "{ran:?}"
+    );
 }

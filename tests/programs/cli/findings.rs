@@ -45,8 +45,9 @@ async fn no_command_accepts_an_attempt_after_which_the_step_was_called() {
     for (command, attempt) in commands.into_iter().zip([&first, "1", &first, "1", "3"]) {
         program.refuses(&with(command, attempt), 3, &["lookup", "attempt"]);
     }
+    let second = listed(&program)[0]["attempt_id"].as_str().unwrap().to_owned();
     for command in ["retract-step k charge", "retract-step k charge", "release k"] {
-        program.says(&with(command, "2"));
+        program.says(&with(command, &second));
     }
     // The key has attempt 1 again.
     charge(store, "k").await;
@@ -72,7 +73,8 @@ async fn a_command_promises_only_what_can_continue_the_key() {
         let app = Router::new().route("/", post(handler)).route_layer(layer);
         app.oneshot(request.body(Body::empty()).unwrap()).await.unwrap();
         let key = listed(&program)[0]["key"].as_str().unwrap().to_owned();
-        let program = program.with(&["--scope", "shop", "--attempt", "1", "-y"]);
+        let attempt = program.attempt("shop", &key);
+        let program = program.with(&["--scope", "shop", &attempt, "-y"]);
         let said = program.says(&["settle-step", &key, "charge", "--result", "null"]);
         assert_eq!(said.contains("retry"), ways.contains(&"retry"), "{said}");
         assert_eq!(said.contains(SETTLE), !ways.contains(&"recovery"), "{said}");
@@ -85,7 +87,7 @@ async fn a_command_leaves_a_nested_key_to_the_work_around_it() {
     let (program, store, _folder) = on_sqlite().await;
     let outer = tower_idempotency::Once::new(store.clone()).resumable().without_search();
     outer.key("lists", "all").run(async |_| Err::<(), _>(charge(store, "k").await)).await.unwrap_err();
-    let said = program.says(&["retract-step", "k", "charge", "--scope", "shop", "--attempt", "1", "-y"]);
+    let said = program.says(&["retract-step", "k", "charge", "--scope", "shop", &program.attempt("shop", "k"), "-y"]);
     assert!(said.contains("nested") && !said.contains(SETTLE), "{said}");
 }
 
@@ -110,12 +112,13 @@ async fn apply_reports_each_line_of_a_file_from_an_editor_and_continues_after_ba
         (line(1, r#""action":"retract-step","step":"\u001b[2J\n""#), "rejected", "[2J"),
         (listed[1].to_string(), "invalid", "`action`"),
         (short(r#","step":"charge""#), "invalid", "`attempt_id`"),
-        (short(r#","attempt":1"#), "invalid", "`step`"),
+        (short(r#","attempt_id":"1-00000000""#), "invalid", "`step`"),
         (short(r#","attempt":2,"attempt_id":"1-00000000""#), "invalid", "`attempt`"),
-        (short(r#","attempt":1,"step":"charge""#).replace("shop", r"\u001b\n"), "rejected", "no record"),
+        (short(r#","attempt_id":"1-00000000","step":"charge""#).replace("shop", r"\u001b\n"), "rejected", "no record"),
         ("[1, 2]".to_owned(), "invalid", "JSON object"),
         ("x".repeat(5 << 20), "invalid", "4 MiB"),
-        (short(r#","attempt":1,"step":"charge""#), "applied", "retracted"),
+        (short(r#","attempt":1,"step":"charge""#), "invalid", "`attempt_id`"),
+        (short(&format!(r#","attempt_id":{},"step":"charge""#, listed[1]["attempt_id"])), "applied", "retracted"),
     ];
     let file = folder.path().join("findings.jsonl");
     let text = Vec::from_iter(lines.iter().map(|(line, ..)| line.as_str())).join("\r\n \r\n");
@@ -123,7 +126,7 @@ async fn apply_reports_each_line_of_a_file_from_an_editor_and_continues_after_ba
     let apply = ["apply", file.to_str().unwrap(), "--yes"];
     program.refuses(&apply[..2], 2, &["--yes"]);
     let ran = program.run(&apply);
-    assert!(ran.code == Some(2) && outcomes(&ran.error) == [2, 0, 3, 12, 0], "{ran:?}");
+    assert!(ran.code == Some(2) && outcomes(&ran.error) == [2, 0, 3, 13, 0], "{ran:?}");
     assert!(ran.out.lines().count() == lines.len() && !ran.out.contains('\x1b'), "{ran:?}");
     for (at, (said, (_, outcome, term))) in ran.out.lines().zip(&lines).enumerate() {
         assert!(said.starts_with(&format!("line {}: {outcome}", 2 * at + 1)) && said.contains(term), "{said}");
@@ -131,7 +134,7 @@ async fn apply_reports_each_line_of_a_file_from_an_editor_and_continues_after_ba
     assert_eq!(charge(store, "a").await, Some(u128::MAX));
 
     let mut again = program.command(&["apply", "--yes", "--json"]).stdin(Stdio::piped()).spawn().unwrap();
-    writeln!(again.stdin.take().unwrap(), "{}\n{}", lines[0].0, lines[16].0).unwrap();
+    writeln!(again.stdin.take().unwrap(), "{}\n{}", lines[0].0, lines[17].0).unwrap();
     let again = again.wait_with_output().unwrap();
     let reports = serde_json::Deserializer::from_slice(&again.stdout).into_iter::<Value>().map(Result::unwrap);
     let reports: Value = reports.map(|it| json!([it["line"], it["key"], it["outcome"]])).collect();
@@ -161,7 +164,8 @@ async fn no_recovery_is_promised_for_a_key_whose_function_no_service_has() {
 async fn apply_stops_if_the_store_keeps_failing() {
     let (program, _store, folder) = on_sqlite().await;
     let file = folder.path().join("findings.jsonl");
-    fs::write(&file, "{\"scope\":\"\",\"key\":\"k\",\"attempt\":1,\"action\":\"resume\"}\n".repeat(9)).unwrap();
+    fs::write(&file, "{\"scope\":\"\",\"key\":\"k\",\"attempt_id\":\"1-00000000\",\"action\":\"resume\"}\n".repeat(9))
+        .unwrap();
     let ran = program.run(&["apply", file.to_str().unwrap(), "--yes", "--table", "missing"]);
     assert!(ran.code == Some(1) && ran.out.lines().count() == 5 && outcomes(&ran.error) == [0, 0, 0, 0, 5], "{ran:?}");
 }
@@ -200,7 +204,7 @@ async fn a_long_line_takes_a_small_multiple_of_its_length_in_memory() {
     let (program, store, _folder) = on_sqlite().await;
     charge(store, "k").await;
     let bulk = format!("[{}0]", r#"{"a":0},"#.repeat(120_000));
-    let head = json!({ "scope": "shop", "key": "k", "attempt": 1 });
+    let head = json!({ "scope": "shop", "key": "k", "attempt_id": program.attempt_id("shop", "k") });
     for flag in ["--dry-run", "--yes"] {
         let mut process = program.command(&["apply", flag, "--json"]).stdin(Stdio::piped()).spawn().unwrap();
         let mut reports = BufReader::new(process.stdout.take().unwrap()).lines();
@@ -255,9 +259,10 @@ async fn resuming_the_key_of_a_plain_layer_warns_that_a_later_step_may_have_begu
     }
     claimed(&store, &id("shop", "no-steps"), Duration::ZERO).await;
     for (key, warns) in [("plain", true), ("no-steps", true), ("recommended", false)] {
-        let resume = ["resume", key, "--scope", "shop", "--attempt", "1"];
+        let attempt = program.attempt_id("shop", key);
+        let resume = ["resume", key, "--scope", "shop", "--attempt", &attempt];
         let question = program.refuses(&resume, 2, &["--yes"]);
-        let line = finding(&json!({ "scope": "shop", "key": key, "attempt": 1 }), r#""action": "resume""#);
+        let line = finding(&json!({ "scope": "shop", "key": key, "attempt_id": attempt }), r#""action": "resume""#);
         for said in [
             question,
             program.feed(&["apply", "--dry-run"], &line).out,
@@ -296,10 +301,12 @@ async fn a_result_is_json_even_if_a_file_has_its_name() {
     let (program, store, folder) = on_sqlite().await;
     fs::write(folder.path().join("7"), "8").unwrap();
     for (key, command) in
-        [("a", &["settle-step", "a", "charge", "--attempt", "1"][..]), ("b", &["settle", "b", "--retention", "1d"])]
+        [("a", &["settle-step", "a", "charge"][..]), ("b", &["settle", "b", "--retention", "1d", "--erase-steps"])]
     {
         charge(store.clone(), key).await;
-        let mut command = program.command(&[command, &["--scope", "shop", "--yes", "--result", "7"]].concat());
+        let mut command = program.command(
+            &[command, &["--scope", "shop", "--yes", "--result", "7", &program.attempt("shop", key)]].concat(),
+        );
         let output = command.current_dir(folder.path()).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         assert_eq!(charge(store.clone(), key).await, Some(7));

@@ -19,15 +19,21 @@ pub(crate) async fn erases_and_forgets(program: &Program, store: impl Store) {
     for command in ["erase", "forget"] {
         program.refuses(&[command, "cut", "--scope", SCOPE, "--yes"], 3, &["interrupted"]);
         program.refuses(&[command, "gone", "--yes"], 3, &["no record"]);
-        program.refuses(&[command, "gone", "--scope", SCOPE], 2, &["--yes"]);
+    }
+    let attempt = program.attempt(SCOPE, "gone");
+    let forget = ["forget", "gone", "--scope", SCOPE, &attempt, "--yes"];
+    program.refuses(&["erase", "gone", "--scope", SCOPE], 2, &["--yes"]);
+    for (given, missing) in [(4, "--attempt"), (5, "--yes")] {
+        program.refuses(&forget[..given], 2, &[missing]);
     }
     assert_eq!(service.charge("gone").await.text(), "attempt 1");
     let erased = program.json(&["erase", "gone", "--scope", SCOPE, "--yes"]);
     assert_eq!(erased, [json!({ "scope": SCOPE, "key": "gone", "outcome": "erased" })]);
     assert_eq!(service.charge("gone").await.problem(), "not-replayable");
-    let forgotten = program.json(&["forget", "gone", "--scope", SCOPE, "--yes"]);
+    let forgotten = program.json(&forget);
     assert_eq!(forgotten, [json!({ "scope": SCOPE, "key": "gone", "outcome": "forgotten" })]);
     assert_eq!((service.charge("gone").await.status.as_u16(), service.runs.total()), (201, 3));
+    program.refuses(&forget, 3, &["outdated", "201"]);
 
     assert_eq!(program.run(&["erase", "--all", "--scope", SCOPE, "--yes"]).code, Some(0));
     assert_eq!(service.charge("gone").await.problem(), "not-replayable");
@@ -72,7 +78,7 @@ async fn erasing_needs_the_encryption_key_of_the_service_and_forgetting_does_not
     }
     program.says(&["erase", "k", "--scope", SCOPE, "--yes", &right]);
     assert_eq!(service.charge("k").await.problem(), "not-replayable");
-    program.says(&["forget", "k", "--scope", SCOPE, "--yes"]);
+    program.says(&["forget", "k", "--scope", SCOPE, "--yes", &program.attempt(SCOPE, "k")]);
     assert_eq!(service.charge("k").await.status, 201);
 }
 
@@ -97,7 +103,7 @@ async fn a_forgotten_nested_key_runs_again_with_or_without_encryption_and_its_ke
         let jobs = jobs.resumable().store_timeout(PATIENCE);
         let reservations = Runs::default();
         fail_after_reserving(&jobs, &reservations).await;
-        program.says(&["forget", "seat", "--scope", "seats", "--yes"]);
+        program.says(&["forget", "seat", "--scope", "seats", "--yes", &program.attempt("seats", "seat")]);
         fail_after_reserving(&jobs, &reservations).await;
         assert_eq!(reservations.total(), 2, "encrypted: {is_encrypted}, with the key: {has_key}");
     }
@@ -110,11 +116,12 @@ async fn release_always_advises_a_new_key_for_nested_runs_and_warns_if_the_steps
         let jobs = Once::new(store).recommended().store_timeout(PATIENCE);
         fail_after_reserving(&if is_resumable { jobs.resumable() } else { jobs }, &Runs::default()).await;
         let help = program.says(&["release", "--help"]);
-        let prompt = program.run(&["release", "job", "--scope", "jobs", "--erase-steps"]).error;
+        let attempt = program.attempt("jobs", "job");
+        let prompt = program.run(&["release", "job", "--scope", "jobs", &attempt, "--erase-steps"]).error;
         for text in [&help, prompt.lines().last().unwrap()] {
             assert!(has_all(text, &["nested", "new key"]), "{text}");
         }
-        let ran = program.run(&["release", "job", "--scope", "jobs", "--erase-steps", "--yes"]);
+        let ran = program.run(&["release", "job", "--scope", "jobs", &attempt, "--erase-steps", "--yes"]);
         assert_eq!((ran.code, has_all(&ran.error, &["warning", "nested", "new key"])), (Some(0), is_resumable));
     }
 }

@@ -117,15 +117,17 @@ pub(super) async fn lets_work_go_on(program: &Program, store: impl Store) {
     for invalid in ["po_1", "", "1 2", "{'id': 1}"] {
         program.refuses(&on_step("settle-step", "pay out", &["--result", invalid]), 2, &["JSON"]);
     }
-    program.refuses(&["retract-step", "payout", "pay out", "--scope", SCOPE, "--attempt", "1"], 2, &["--yes"]);
-    let resumed = program.run(&["resume", "payout", "--scope", SCOPE, "--attempt", "1", "--yes"]);
+    program.refuses(&on_step("retract-step", "pay out", &[]), 2, &["`attempt_id`"]);
+    let first = listed["attempt_id"].as_str().unwrap();
+    program.refuses(&["retract-step", "payout", "pay out", "--scope", SCOPE, "--attempt", first], 2, &["--yes"]);
+    let resumed = program.run(&["resume", "payout", "--scope", SCOPE, "--attempt", first, "--yes"]);
     assert!(resumed.code == Some(0) && has_all(&resumed.error, &["warning", "\"pay out\""]), "{resumed:?}");
     assert_eq!((payouts.run().await, payouts.sent.lock().unwrap().len()), (None, 1));
 
-    assert_eq!(program.json(&on_step("retract-step", "pay out", &[]))[0]["outcome"], "retracted-step");
+    assert_eq!(program.json(&on_step_after(first, "retract-step", "pay out", &[]))[0]["outcome"], "retracted-step");
     assert!(program.says(&["list", "--half-done"]).contains("(retracted)"));
     assert_eq!([payouts.run().await, payouts.run().await], [None; 2]);
-    let attempt = || program.json(&show)[0]["attempt"].to_string();
+    let attempt = || program.attempt_id(SCOPE, "payout");
     program.says(&on_step_after(&attempt(), "settle-step", "pay out", &["--result", "\"a text\""]));
     assert_eq!(payouts.run().await, None);
     program.says(&on_step_after(&attempt(), "settle-step", "pay out", &["--result", &u128::MAX.to_string()]));
@@ -151,7 +153,8 @@ async fn encrypted_work_goes_on_only_with_the_key_of_the_service() {
     // As Notepad saves it.
     let file = folder.path().join("result.json");
     fs::write(&file, "\u{feff}\r\n7\r\n").unwrap();
-    program.says(&on_step("settle-step", "pay out", &["--result", &format!("@{}", file.display())]));
+    let attempt = program.attempt_id(SCOPE, "payout");
+    program.says(&on_step_after(&attempt, "settle-step", "pay out", &["--result", &format!("@{}", file.display())]));
     assert!(store.lookup(&id(SCOPE, "payout")).await.unwrap().unwrap().steps.unwrap().is_sealed());
     assert_eq!(payouts.run().await, Some(7));
 }

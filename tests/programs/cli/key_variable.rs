@@ -56,14 +56,26 @@ async fn keyed_records_are_listed_settled_shown_and_erased_with_the_keys_in_the_
     let listed = succeeds(&program, &pasted, &["list", "--half-done"]);
     assert!(sent.iter().all(|sent| sent.status == 504 && listed.contains(sent.text())), "{listed}");
 
-    let settle_step =
-        ["settle-step", "new", "charge", "--scope", SCOPE, "--attempt", "1", "--result", "\"ch_1\"", "--yes"];
+    let attempt = program.attempt(SCOPE, "new");
+    let settle_step = ["settle-step", "new", "charge", "--scope", SCOPE, &attempt, "--result", "\"ch_1\"", "--yes"];
     program.refuses(&settle_step, 2, &[VARIABLE]);
     succeeds(&program, &pasted, &settle_step);
     assert_eq!(charge(&store, &rotated, "new").await.text(), "ch_1");
 
-    let settle =
-        ["settle", "old", "--scope", SCOPE, "--status", "201", "--body", "charged", "--retention", "1d", "--yes"];
+    let settle = [
+        "settle",
+        "old",
+        "--scope",
+        SCOPE,
+        "--status",
+        "201",
+        "--body",
+        "charged",
+        "--retention",
+        "1d",
+        "--yes",
+        "--erase-steps",
+    ];
     succeeds(&program, &pasted, &settle);
     assert_eq!(charge(&store, &rotated, "old").await.text(), "charged");
     // The response is encrypted with the first key of the list.
@@ -81,7 +93,7 @@ async fn a_malformed_variable_stops_only_the_commands_that_would_use_it() {
     service.charge("completed").await;
     let show = ["show", "completed", "--scope", SCOPE];
     for keys in ["", &NEW[2..], &NEW[..65], &format!("{NEW},"), &format!("{NEW},{NEW}"), &format!("{NEW} {OLD}")] {
-        for command in [&show[..], &["list", "--half-done", "--json"]] {
+        for command in [&show[..], &["list", "--half-done", "--json"], &["list"], &["stats"]] {
             let ran = run(&program, keys, command);
             assert!(ran.code == Some(2) && ran.out.is_empty() && has_all(&ran.error, &[VARIABLE, "entry"]), "{ran:?}");
         }
@@ -92,16 +104,28 @@ async fn a_malformed_variable_stops_only_the_commands_that_would_use_it() {
     fs::write(&file, [1; 32]).unwrap();
     let flag = format!("--encryption-key=1:{}", file.display());
     let with_flag = [&show[..], &[&flag]].concat();
-    let forget = ["forget", "completed", "--scope", SCOPE, "--yes"];
-    for command in [&with_flag[..], &["migrate"], &["schema"], &["list"], &["stats"], &["purge", "--yes"], &forget] {
+    let forget = ["forget", "completed", "--scope", SCOPE, "--yes", &program.attempt(SCOPE, "completed")];
+    for command in [&with_flag[..], &["migrate"], &["schema"], &["purge", "--yes"], &forget] {
         succeeds(&program, &NEW[2..], command);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_variable_of_another_service_writes_nothing_that_this_one_cannot_read() {
-    let settle =
-        ["settle", "k", "--scope", SCOPE, "--status", "201", "--body", "charged", "--retention", "1d", "--yes"];
+    let settle = [
+        "settle",
+        "k",
+        "--scope",
+        SCOPE,
+        "--status",
+        "201",
+        "--body",
+        "charged",
+        "--retention",
+        "1d",
+        "--yes",
+        "--erase-steps",
+    ];
     let (plain, store, _folder) = on_sqlite().await;
     assert_eq!(Service::start(store).await.charge("k").await.status, 504);
     let (encrypted, store, _folder) = on_sqlite().await;
@@ -121,7 +145,20 @@ async fn the_variable_does_not_encrypt_the_record_of_a_plain_job_on_the_same_tab
     succeeds(
         &program,
         OLD,
-        &["settle", "done", "--scope", SCOPE, "--status", "201", "--body", "charged", "--retention", "1d", "--yes"],
+        &[
+            "settle",
+            "done",
+            "--scope",
+            SCOPE,
+            "--status",
+            "201",
+            "--body",
+            "charged",
+            "--retention",
+            "1d",
+            "--yes",
+            "--erase-steps",
+        ],
     );
     let once = Once::new(store).recommended().store_timeout(PATIENCE);
     let pay = async |attempt: Attempt| attempt.step("pay", async |_| Err::<u32, _>("timeout")).await;
@@ -131,7 +168,7 @@ async fn the_variable_does_not_encrypt_the_record_of_a_plain_job_on_the_same_tab
     once.key("reports", "may").run(async |_| Err::<u32, _>("timeout")).await.unwrap_err();
 
     let settle_step = ["settle-step", "may", "pay", "--result", "1"];
-    let options = ["--scope", "payroll", "--attempt", "1", "--yes"];
+    let options = ["--scope", "payroll", &program.attempt("payroll", "may"), "--yes"];
     for command in [
         &settle_step[..],
         &["retract-step", "may", "pay"],
@@ -142,7 +179,10 @@ async fn the_variable_does_not_encrypt_the_record_of_a_plain_job_on_the_same_tab
         assert!(ran.code == Some(2) && ran.error.contains(VARIABLE), "{command:?}: {ran:?}");
     }
     let file = folder.path().join("findings");
-    let resume = |(scope, key)| format!(r#"{{"scope":"{scope}","key":"{key}","attempt":1,"action":"resume"}}"#);
+    let resume = |(scope, key)| {
+        let attempt = program.attempt_id(scope, key);
+        format!(r#"{{"scope":"{scope}","key":"{key}","attempt_id":"{attempt}","action":"resume"}}"#)
+    };
     fs::write(&file, [(SCOPE, "open"), ("payroll", "may"), ("reports", "may")].map(resume).join("\n")).unwrap();
     let ran = run(&program, OLD, &["apply", file.to_str().unwrap(), "--yes"]);
     assert_eq!(outcomes(&ran.error), [1, 0, 2, 0, 0], "{ran:?}");
@@ -157,16 +197,29 @@ async fn the_variable_does_not_encrypt_the_record_of_a_plain_job_on_the_same_tab
 async fn keys_are_read_with_quotes_line_breaks_and_byte_order_marks() {
     let (program, store, folder) = on_sqlite().await;
     charge(&store, NEW, "k").await;
+    let attempt = program.attempt(SCOPE, "k");
     for list in [format!("\"{NEW},{OLD}\""), format!("\u{feff}\r\n{NEW}\r\n{OLD}\r\n"), format!("'{NEW}\n{OLD}'")] {
-        succeeds(&program, &list, &["resume", "k", "--scope", SCOPE, "--attempt", "1", "--yes"]);
+        succeeds(&program, &list, &["resume", "k", "--scope", SCOPE, &attempt, "--yes"]);
     }
-    let wrong_first =
-        run(&program, &format!("{OLD}\n{NEW}"), &["resume", "k", "--scope", SCOPE, "--attempt", "1", "--yes"]);
+    let wrong_first = run(&program, &format!("{OLD}\n{NEW}"), &["resume", "k", "--scope", SCOPE, &attempt, "--yes"]);
     assert!(wrong_first.code == Some(2) && wrong_first.error.contains("first key"), "{wrong_first:?}");
     succeeds(
         &program,
         NEW,
-        &["settle", "k", "--scope", SCOPE, "--status", "201", "--body", "charged", "--retention", "1d", "--yes"],
+        &[
+            "settle",
+            "k",
+            "--scope",
+            SCOPE,
+            "--status",
+            "201",
+            "--body",
+            "charged",
+            "--retention",
+            "1d",
+            "--yes",
+            "--erase-steps",
+        ],
     );
 
     let file = folder.path().join("key");

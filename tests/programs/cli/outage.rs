@@ -147,7 +147,7 @@ async fn rescue(url: &str, store: impl Store + Clone) {
     }
     let (code, out, summary) = operator.run(dry_run);
     assert!(code == 0 && outcomes(&summary) == [2000, 0, 0, 0, 0], "{summary}");
-    assert_eq!(out, "charge: 800 retracted\ncharge: 1000 settled as a number\ncharge: 200 settled as null\n");
+    assert_eq!(out, "charge: 800 to retract\ncharge: 1000 to settle as a number\ncharge: 200 to settle as null\n");
     for counts in [[2000, 0, 0, 0, 0], [0, 2000, 0, 0, 0]] {
         let (code, out, summary) = operator.run(apply);
         assert!(code == 0 && out.lines().count() == ORDERS && outcomes(&summary) == counts, "{summary}");

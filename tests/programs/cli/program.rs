@@ -80,11 +80,11 @@ impl Program {
         tokio::task::block_in_place(|| process.wait_with_output().unwrap().into())
     }
 
-    /// Runs a command that succeeds without a word on standard error, and returns what it printed.
+    /// Runs a command that succeeds with nothing but its progress on standard error, and returns what it printed.
     #[track_caller]
     pub(crate) fn says(&self, arguments: &[&str]) -> String {
         let ran = self.run(arguments);
-        assert!(ran.code == Some(0) && ran.error.is_empty(), "{arguments:?}: {ran:?}");
+        assert!(ran.code == Some(0) && ran.error.lines().all(is_progress), "{arguments:?}: {ran:?}");
         ran.out
     }
 
@@ -94,6 +94,22 @@ impl Program {
         let text = self.says(&[arguments, &["--json"]].concat());
         assert!(text.is_ascii(), "{text}");
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    /// Returns the option that names the current attempt of a key.
+    #[track_caller]
+    pub(crate) fn attempt(&self, scope: &str, key: &str) -> String {
+        format!("--attempt={}", self.attempt_id(scope, key))
+    }
+
+    #[track_caller]
+    pub(crate) fn attempt_id(&self, scope: &str, key: &str) -> String {
+        let mut options = self.options.clone();
+        if let Some(at) = options.iter().position(|option| option == "--scope") {
+            options.drain(at..at + 2);
+        }
+        let program = Self { url: self.url.clone(), options };
+        program.json(&["show", key, "--scope", scope])[0]["attempt_id"].as_str().unwrap().to_owned()
     }
 
     /// Runs a command that fails with this exit code and a one-line message, and returns the message.
@@ -107,6 +123,10 @@ impl Program {
         assert!(has_all(&ran.error, terms), "{arguments:?}: {terms:?} are not all in {}", ran.error);
         ran.error
     }
+}
+
+pub(crate) fn is_progress(line: &str) -> bool {
+    line.starts_with("so far ")
 }
 
 /// Returns a listed line with these fields added.

@@ -33,6 +33,9 @@ struct AtTerminal {
 
 impl AtTerminal {
     fn start(program: &Program, arguments: &[&str]) -> Self {
+        let attempt = (!matches!(arguments[0], "apply" | "erase" | "purge" | "settle"))
+            .then(|| program.attempt("", arguments[1]));
+        let arguments = &Vec::from_iter(arguments.iter().copied().chain(attempt.as_deref()));
         let terminal = openpty(None, None).unwrap();
         let end = || Stdio::from(terminal.slave.try_clone().unwrap());
         let process = program.command(arguments).stdin(end()).stderr(end()).env("TERM", "xterm").spawn().unwrap();
@@ -129,7 +132,7 @@ async fn an_interrupted_purge_ends_in_order_and_the_next_one_goes_on() {
 async fn a_signal_at_the_prompt_ends_the_command_at_once() {
     let (program, store, _folder) = on_sqlite().await;
     let token = claimed(&store, &id("", "k"), Duration::ZERO).await;
-    for arguments in [&["apply", "/dev/null"][..], &["resume", "k", "--attempt", "1"], &["release", "k"]] {
+    for arguments in [&["apply", "/dev/null"][..], &["resume", "k"], &["release", "k"]] {
         tokio::task::block_in_place(|| {
             let mut asking = AtTerminal::start(&program, arguments);
             asking.read_until("[y/N]");
@@ -171,11 +174,11 @@ async fn fail_in_the_charge(jobs: &Once) {
 }
 
 const ON_ABANDONED_KEYS: [&[&str]; 5] = [
-    &["release", "k"],
-    &["settle", "k", "--result", "null", "--retention", "1d"],
-    &["resume", "k", "--attempt", "1"],
-    &["settle-step", "k", "charge", "--attempt", "1", "--result", "null"],
-    &["retract-step", "k", "charge", "--attempt", "1"],
+    &["release", "k", "--erase-steps"],
+    &["settle", "k", "--result", "null", "--retention", "1d", "--erase-steps"],
+    &["resume", "k"],
+    &["settle-step", "k", "charge", "--result", "null"],
+    &["retract-step", "k", "charge"],
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -185,7 +188,7 @@ async fn no_destructive_command_takes_an_empty_reply_for_a_yes() {
     for arguments in ON_ABANDONED_KEYS {
         assert_changes_nothing((&program, &store), arguments, async {}, "").await;
     }
-    program.says(&["settle", "k", "--result", "null", "--retention", "1d", "--yes"]);
+    program.says(&["settle", "k", "--result", "null", "--retention", "1d", "--yes", "--erase-steps"]);
     for arguments in [&["erase", "k"][..], &["erase", "--all", "--scope", ""], &["forget", "k"], &["purge"]] {
         assert_changes_nothing((&program, &store), arguments, async {}, "").await;
     }
@@ -197,7 +200,7 @@ async fn a_key_that_has_run_again_during_the_prompt_is_not_forgotten() {
     let (program, store, _folder) = on_sqlite().await;
     complete(&store).await;
     let run_again = async {
-        program.says(&["forget", "k", "--yes"]);
+        program.says(&["forget", "k", "--yes", &program.attempt("", "k")]);
         complete(&store).await;
     };
     assert_changes_nothing((&program, &store), &["forget", "k"], run_again, "y").await;

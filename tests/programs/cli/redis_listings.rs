@@ -17,7 +17,9 @@ async fn a_user_who_may_only_read_gets_the_records_or_an_error() {
     claimed(&RedisStore::new(server.connect_patiently().await), &id(SCOPE, "k"), Duration::ZERO).await;
     server.command::<()>(&["ACL", "SETUSER", "default", "resetkeys", "%R~idempotency:*"]);
     let program = Program::on(&server.url());
-    assert_eq!(program.json(&["stats"])[0]["abandoned"], 1);
+    let stats = program.run(&["stats", "--json"]);
+    let has_counts = stats.out.contains(r#""abandoned":1,"blocked":null"#);
+    assert!(stats.code == Some(0) && has_counts && stats.error.contains("not counted"), "{stats:?}");
     assert_eq!(program.json(&["list"])[0]["key"], "k");
     program.refuses(&["list", "--half-done"], 1, &["permissions"]);
 }

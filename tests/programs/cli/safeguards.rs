@@ -30,21 +30,26 @@ async fn a_release_names_finished_steps_and_erases_them_only_on_request() {
     let service = Service::start(store).await;
     assert_eq!(service.charge("k").await.status, 504);
     program.refuses(&["release", "k", "--scope", SCOPE, "--yes"], 3, &["reserve"]);
-    program.refuses(&["release", "k", "--scope", SCOPE, "--erase-steps"], 2, &["reserve"]);
+    let attempt = program.attempt(SCOPE, "k");
+    program.refuses(&["release", "k", "--scope", SCOPE, &attempt, "--erase-steps"], 2, &["reserve"]);
     assert_eq!(service.charge("k").await.problem(), "outcome-unknown");
-    assert!(program.says(&["release", "k", "--scope", SCOPE, "--erase-steps", "--yes"]).contains("reserve"));
+    assert!(program.says(&["release", "k", "--scope", SCOPE, &attempt, "--erase-steps", "--yes"]).contains("reserve"));
     assert_eq!(service.charge("k").await.text(), "attempt 1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_decision_does_not_keep_a_key_from_being_released() {
+async fn a_begun_step_keeps_a_key_from_being_released_and_a_decision_does_not() {
     let (program, store, _folder) = on_sqlite().await;
     let work = Once::new(store).recommended().key("payouts", "k").run(async |attempt| {
         attempt.decide("amount", async || Ok(1999)).await?;
         attempt.step("bank", async |_| Err::<(), _>("timeout")).await
     });
     work.await.unwrap_err();
-    assert!(program.says(&["release", "k", "--scope", "payouts", "--yes"]).contains("attempt 1"));
+    let release = || program.run(&["release", "k", "--scope", "payouts", "--yes", &program.attempt("payouts", "k")]);
+    let refused = release();
+    assert!(refused.code == Some(3) && has_all(&refused.error, &["bank", "--erase-steps"]), "{refused:?}");
+    program.says(&["retract-step", "k", "bank", "--scope", "payouts", &program.attempt("payouts", "k"), "--yes"]);
+    assert!(release().out.contains("attempt 1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,8 +171,20 @@ async fn keys_are_settled_and_released_after_the_encryption_key_of_their_steps_i
     for key in ["paid", "unpaid"] {
         assert_eq!(Service::start(with(1)).await.charge(key).await.status, 504);
     }
-    let settle =
-        ["settle", "paid", "--scope", SCOPE, "--status", "201", "--body", "charged", "--retention", "1d", "--yes"];
+    let settle = [
+        "settle",
+        "paid",
+        "--scope",
+        SCOPE,
+        "--status",
+        "201",
+        "--body",
+        "charged",
+        "--retention",
+        "1d",
+        "--yes",
+        "--erase-steps",
+    ];
     program.refuses(&settle, 2, &["--encryption-key"]);
     for (number, key) in [(1, "a"), (2, "b")] {
         calls::completed(&with(number), key, calls::claimed(&store, key).await, "{}").await;
@@ -182,7 +199,7 @@ async fn keys_are_settled_and_released_after_the_encryption_key_of_their_steps_i
     // The service cannot compare a retry with the record, because the fingerprint depends on the lost key too.
     assert_eq!(Service::start(with(2)).await.charge("paid").await.problem(), "record-damaged");
     program.refuses(&["release", "unpaid", "--scope", SCOPE, "--yes"], 3, &["--erase-steps"]);
-    program.says(&["release", "unpaid", "--scope", SCOPE, "--yes", "--erase-steps"]);
+    program.says(&["release", "unpaid", "--scope", SCOPE, "--yes", "--erase-steps", &program.attempt(SCOPE, "unpaid")]);
     assert_eq!(store.lookup(&id(SCOPE, "unpaid")).await.unwrap(), None);
 }
 
@@ -271,7 +288,7 @@ async fn the_steps_of_a_record_show_which_encryption_key_may_settle_it() {
     assert_eq!(service.charge("k").await.status, 504);
     let file = folder.path().join("key");
     let program = program.with(&["--encryption-key", &format!("1:{}", file.display())]);
-    let settle = ["settle", "k", "--scope", SCOPE, "--status", "201", "--retention", "1d", "--yes"];
+    let settle = ["settle", "k", "--scope", SCOPE, "--status", "201", "--retention", "1d", "--yes", "--erase-steps"];
     fs::write(&file, [2; 32]).unwrap();
     program.refuses(&settle, 2, &["decrypt", "--encryption-key"]);
     fs::write(&file, [1; 32]).unwrap();

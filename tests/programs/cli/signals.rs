@@ -31,8 +31,8 @@ async fn a_signal_lets_the_current_change_finish_and_a_second_one_does_not() {
     for (command, signal, is_repeated) in [
         ("apply", Signal::SIGINT, false),
         ("apply", Signal::SIGTERM, false),
-        ("settle-step a charge --attempt 1 --result 7 --scope shop", Signal::SIGINT, false),
-        ("settle a --result 7 --retention 1d --scope shop", Signal::SIGINT, false),
+        ("settle-step a charge --attempt ID --result 7 --scope shop", Signal::SIGINT, false),
+        ("settle a --result 7 --retention 1d --scope shop --erase-steps", Signal::SIGINT, false),
         ("apply", Signal::SIGINT, true),
     ] {
         let database = postgres::schema().await;
@@ -43,6 +43,7 @@ async fn a_signal_lets_the_current_change_finish_and_a_second_one_does_not() {
             charge(store.clone(), key).await;
         }
         let program = Program::on(database.url());
+        let command = command.replace("ID", &program.attempt_id("shop", "a"));
         let line = |listed| finding(listed, r#""action": "settle-step", "result": 7"#);
         let text = String::from_iter(listed(&program).iter().map(line));
         // The write that follows the command's claim waits at the gate.

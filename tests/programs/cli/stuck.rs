@@ -17,7 +17,7 @@ async fn a_list_marks_a_stuck_key_until_an_operator_acts() {
     assert!(marked["stuck"] == "blocked" && marked["status"] == "abandoned" && marked["attempt"] == 1, "{marked}");
     assert!(marked["expires_in_seconds"].is_null() && program.says(&["list"]).contains(" stuck "));
     drop(once);
-    assert_eq!(program.run(&["resume", "k", "--attempt", "1", "--yes"]).code, Some(0));
+    assert_eq!(program.run(&["resume", "k", &program.attempt("", "k"), "--yes"]).code, Some(0));
     assert!(program.json(&["list"])[0]["stuck"].is_null() && !program.says(&["list"]).contains("stuck"));
 }
 
@@ -42,7 +42,7 @@ async fn no_command_promises_to_continue_a_key_with_a_void_result() {
         for command in
             [&["resume", "k"][..], &["retract-step", "k", "ship"], &["settle-step", "k", "ship", "--result", "null"]]
         {
-            let ran = program.run(&[command, &["--attempt", "1", "--yes"]].concat());
+            let ran = program.run(&[command, &[&program.attempt("", "k"), "--yes"]].concat());
             assert_eq!(ran.code, Some(0), "{ran:?}");
             assert_eq!(ran.error.contains("void"), repeats_a_name, "{ran:?}");
             assert_eq!(ran.out.contains("continues"), !repeats_a_name, "{ran:?}");
