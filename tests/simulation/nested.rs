@@ -80,7 +80,10 @@ async fn simulate(seed: u64) -> (Plan, Ledger) {
     if plan.has_client {
         history.send().await;
     }
-    history.pass(2).await;
+    // The first pass may only give up a takeover that has arrived late.
+    for _ in 0..2 {
+        history.pass(2).await;
+    }
     history.judge();
     (plan, history.ledger)
 }
@@ -101,6 +104,8 @@ impl History {
     }
 
     async fn pass(&mut self, hours: u32) {
+        // A claim that has timed out is no run, but may still be under way, and the jump must not delay it by hours.
+        pause(2000).await;
         self.ledger.note(format!("{hours} hours pass"));
         advance(hours * HOUR).await;
         self.come_to_rest().await;
