@@ -111,5 +111,5 @@ fn summary(id: &RecordId, text: &[u8], length: u64, expires: i64) -> Result<Summ
     };
     let (scope, key) = (id.scope().clone(), id.key().clone());
     let summary = Summary::new(Some(scope), key, head.attempt, phase, expires_in(&head, expires));
-    Ok(Summary { token: Some(head.token), ..summary })
+    Ok(Summary { token: Some(head.token), steps_len: Some(length), ..summary })
 }

@@ -239,7 +239,8 @@ fn summary(row: &impl Columns) -> Result<Option<Summary>, StoreError> {
     let key = IdempotencyKey::from_stored(&row.text(1)?).map_err(StoreError::damaged)?;
     let expires_in = expires_in.map_or(Duration::MAX, duration);
     let summary = Summary::new(scope_of(&row.text(0)?), key, attempt(row.number(2)?)?, phase, expires_in);
-    let summary = Summary { token: token(row, 9).ok(), ..summary };
+    let steps_len = row.number(5)?.map(i64::unsigned_abs);
+    let summary = Summary { token: token(row, 9).ok(), steps_len, ..summary };
     // The age is negative if the server's clock was set back.
     Ok(Some(summary.with_age(duration(row.number(6)?.unwrap_or(0).max(0)))))
 }
