@@ -23,6 +23,8 @@ mod commits {
     #[cfg(feature = "postgres")]
     mod partitions;
     #[cfg(feature = "postgres")]
+    mod plans;
+    #[cfg(feature = "postgres")]
     mod postgres;
     #[cfg(feature = "postgres")]
     mod postgres_guard;

@@ -32,6 +32,9 @@ pub(super) const UNEXPECTED_ROLE: &str = "TI003";
 const WAIT_FOR_DISK: &str = "elsif current_setting('synchronous_commit') = 'off' then
         set local synchronous_commit = on;";
 
+/// Does what [`BY_INDEX`](super::statements::BY_INDEX) does, and also for the check of a receipt's foreign key.
+const NO_SCANS: &str = "enable_seqscan=off";
+
 /// A function that belongs to a records table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Function {
@@ -59,29 +62,32 @@ impl Function {
              where c.oid = to_regclass({}) and p.oid = to_regprocedure({}) and p.prosrc = {} \
              and has_function_privilege(p.oid, 'execute')",
             quoted(table),
-            quoted(&format!("{}({})", self.name(table), self.parameters())),
+            quoted(&self.signature(table)),
             quoted(&self.body(table)),
         );
-        Ok(sqlx::raw_sql(AssertSqlSafe(find)).fetch_optional(connection).await?.is_some())
+        has_row(connection, find).await
     }
 
-    /// Creates the function if the session owns the table and the server allows it. Returns the result of
-    /// [`find`](Self::find).
+    /// Creates the function if the session owns the table and the server allows it, or gives an existing one the
+    /// current settings. Returns the result of [`find`](Self::find).
     pub(super) async fn create(self, connection: &mut PgConnection, table: &str) -> Result<bool, Error> {
         let is_owner = format!(
             "{TAG} select 1 from pg_class where oid = to_regclass({}) and pg_get_userbyid(relowner) = current_user",
             quoted(table)
         );
-        if sqlx::raw_sql(AssertSqlSafe(is_owner)).fetch_optional(&mut *connection).await?.is_none() {
-            return Ok(false);
+        let is_current = format!(
+            "{TAG} select 1 from pg_proc where oid = to_regprocedure({}) and '{NO_SCANS}' = any(proconfig)",
+            quoted(&self.signature(table))
+        );
+        let is_found = self.find(connection, table).await?;
+        if is_found && has_row(connection, is_current).await? || !has_row(connection, is_owner).await? {
+            return Ok(is_found);
         }
-        // The function's lock timeout ends with the call, so the commit checks deferred constraints under the
-        // handler's.
+        // A function's settings end with the call, so the commit checks deferred constraints under the handler's.
         let settings = if self == Self::Complete { "set lock_timeout = '2s'" } else { "" };
         let create = format!(
-            "create or replace function {}({}) returns void language plpgsql {settings} as {}",
-            self.name(table),
-            self.parameters(),
+            "create or replace function {} returns void language plpgsql set {NO_SCANS} {settings} as {}",
+            self.signature(table),
             quoted(&self.body(table))
         );
         let mut savepoint = connection.begin().await?;
@@ -101,6 +107,10 @@ impl Function {
         format!("{}_{own}\"", table.trim_end_matches('"'))
     }
 
+    fn signature(self, table: &str) -> String {
+        format!("{}({})", self.name(table), self.parameters())
+    }
+
     fn parameters(self) -> &'static str {
         match self {
             Self::Complete => "text, text, uuid, bytea, int8, int8, text",
@@ -114,6 +124,10 @@ impl Function {
             Self::Receipt => add_receipt(table),
         }
     }
+}
+
+async fn has_row(connection: &mut PgConnection, query: String) -> Result<bool, Error> {
+    Ok(sqlx::raw_sql(AssertSqlSafe(query)).fetch_optional(connection).await?.is_some())
 }
 
 /// Returns whether a call may have failed because its function was dropped, or because the role may not call it.

@@ -15,7 +15,7 @@ use super::{
     protocol::{Protocol, Value},
     records::{batch_settings, identities},
     session::Table,
-    statements::{DURABLE, IS_REPLICA, NO_FOREIGN_KEYS, NOT_OWNER, TAG, receipts_of},
+    statements::{BY_INDEX, DURABLE, IS_REPLICA, NO_FOREIGN_KEYS, NOT_OWNER, TAG, receipts_of},
 };
 use crate::{
     fingerprint::hex,
@@ -72,7 +72,7 @@ impl Table {
         set_config('idle_in_transaction_session_timeout', '10s', true) offset 0) m
     join {records} t on t.scope = convert_from(decode(m.p ->> 0, 'hex'), 'UTF8')
         and t.idempotency_key = convert_from(decode(m.p ->> 1, 'hex'), 'UTF8') and t.token = (m.p ->> 2)::uuid
-    where t.status = 'STARTED' and t.expires_at > pg_catalog.now() and not {IS_REPLICA}
+    where t.status = 'STARTED' and t.expires_at > pg_catalog.now() and not {IS_REPLICA} and {BY_INDEX}
     returning 1
 )
 select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotency: {NO_FOREIGN_KEYS}'

@@ -127,10 +127,8 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
             }
         };
         for &function in functions {
-            if !resolved.has(function).load(Relaxed) {
-                let is_created = function.create(&mut transaction, &resolved.name).await.map_err(failed)?;
-                resolved.has(function).store(is_created, Relaxed);
-            }
+            let exists = function.create(&mut transaction, &resolved.name).await.map_err(failed)?;
+            resolved.has(function).store(exists, Relaxed);
         }
         transaction.commit().await.map_err(failed)?;
         Ok(resolved)

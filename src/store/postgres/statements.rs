@@ -35,6 +35,14 @@ const RECORD: &str = r"(t.expires_at <= clock_timestamp())::int4,
 pub(super) const DURABLE: &str = "case when current_setting('synchronous_commit') = 'off' \
     then set_config('synchronous_commit', 'on', true) end";
 
+/// A condition on the record `t` that is always true, and keeps the planner from choosing a sequential scan.
+///
+/// Such a scan is the cheapest plan for a table that was vacuumed with few rows, and a connection keeps its plan while
+/// the table grows. The subquery never runs, but the planner adds its cost for each row that a plan reads. That decides
+/// for the index as soon as the planner expects two rows. `enable_seqscan` cannot do this job, because a statement is
+/// planned before it can change a setting, and behind a pooler a session's setting would reach the application.
+pub(super) const BY_INDEX: &str = "(t.attempt > 0 or 0 < all (select t.attempt + generate_series(1, 1000)))";
+
 /// True in a session that checks no foreign keys. `NO_FOREIGN_KEYS` is the error for such a session.
 pub(super) const IS_REPLICA: &str = "(current_setting('session_replication_role') = 'replica')";
 pub(super) const NO_FOREIGN_KEYS: &str =
@@ -156,6 +164,7 @@ fn expand(mut template: &str, names: &[(&str, &str)], text: &mut String, paramet
 fn expression(word: &str) -> String {
     match word.split_once(' ').unwrap_or((word, "")) {
         ("record", _) => RECORD.to_owned(),
+        ("by_index", _) => BY_INDEX.to_owned(),
         ("is_late", _) => is_late("m.body", "t.response_body", |mark| format!("decode('{mark}', 'hex')")),
         // The wait for a lock is limited, so a call with a locked row does not delay the others.
         ("settings", milliseconds) => {
