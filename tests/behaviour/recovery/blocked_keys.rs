@@ -95,6 +95,48 @@ mod on_postgres {
         await_report(&log).await;
     }
 
+    /// A page of ten records stands for one of a thousand, so this table stands for two hours of 330 requests a second.
+    #[tokio::test]
+    async fn a_restart_finds_its_crash_before_it_has_read_the_traffic_of_the_last_two_hours() {
+        let database = Server::shared().database().await;
+        let pool = database.pool(2).await;
+        pool.store().migrate().await.unwrap();
+        fill(&pool, 24_000).await;
+        pool.run("update idempotency_keys set purge_at = now() + interval '1 day' - (now() - created_at) / 12").await;
+        let store = Arc::new(pool.store());
+        crash_on(&store, HOUR).await;
+        let age = "update idempotency_keys set lease_until = now() - interval '1 minute',
+            purge_at = purge_at - interval '1 minute' where scope = 'shop'";
+        pool.run(age).await;
+
+        let (log, _guard) = Log::start();
+        let mut paged = Paged::new(store, 10);
+        paged.most_full_pages = 16;
+        let _restarted = recommended(paged, SOON).recover_after(SOON).layer(());
+        await_report(&log).await;
+    }
+
+    #[tokio::test]
+    async fn a_page_of_new_records_skips_a_limited_number_of_responses() {
+        let database = Server::shared().database().await;
+        let pool = database.pool(2).await;
+        pool.store().migrate().await.unwrap();
+        fill(&pool, 24_000).await;
+        let store = Arc::new(pool.store());
+        crash_on(&store, HOUR).await;
+        let age = "update idempotency_keys set lease_until = now() - interval '1 minute',
+            purge_at = purge_at - interval '20 minutes' where scope = 'shop'";
+        pool.run(age).await;
+
+        // The key lies behind 1,670 responses, so it is on the ninth page.
+        let (log, _guard) = Log::start();
+        let paged = Arc::new(Paged::new(store, 2));
+        let _restarted = recommended(Arc::clone(&paged), SOON).recover_after(SOON).layer(());
+        await_report(&log).await;
+        let pages = paged.full_pages.load(std::sync::atomic::Ordering::SeqCst);
+        assert!((8..50).contains(&pages), "{pages}");
+    }
+
     #[tokio::test]
     #[ignore = "a benchmark of several minutes, for docs/costs.md"]
     async fn a_crash_among_a_million_records_is_reported() {

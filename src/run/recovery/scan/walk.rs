@@ -29,9 +29,12 @@ const SLOW_REST: Duration = Duration::from_secs(60);
 /// ten million take a day.
 const SLOW_PASS: Duration = Duration::from_secs(6 * 60 * 60);
 
-/// How old the records of the first pass over the new ones may be. Another instance that has backed off may not have
-/// read those of its last hour when it is stopped.
-const FIRST_NEW: Duration = Duration::from_secs(2 * 60 * 60);
+/// How old the records of [`List::Earlier`] may be. Another instance that has backed off may not have read those of its
+/// last hour when it is stopped.
+const EARLIER: Duration = Duration::from_secs(2 * 60 * 60);
+
+/// How old the records of the first pass over the new ones may be. That covers the crash before a restart.
+const FIRST_NEW: Duration = Duration::from_secs(10 * 60);
 
 /// How far the passes over the new records overlap, because a claim and a listing take time.
 const OVERLAP: Duration = Duration::from_secs(5);
@@ -51,6 +54,11 @@ pub(super) enum List {
     /// The records that were claimed under this retention since the previous pass, as soon as their first lease has
     /// ended. PostgreSQL has not marked a plain run that crashed before a renewal, but its `purge_at` shows its age.
     New {
+        retention: Duration,
+    },
+    /// The records that are too old for the first pass of `New`. They are read once, and in a walk of their own,
+    /// because hours of traffic would otherwise delay the report of a recent crash.
+    Earlier {
         retention: Duration,
     },
     All,
@@ -80,6 +88,8 @@ pub(super) struct Walk {
     next: Next,
     /// Whether this pass has skipped records.
     has_skipped: bool,
+    created: Instant,
+    /// When this pass began.
     begun: Instant,
     /// When the last complete pass began.
     covered: Option<Instant>,
@@ -114,11 +124,17 @@ impl Walk {
             has_marks,
             next,
             has_skipped: false,
+            created: now,
             begun: now,
             covered: None,
             pages: 0,
             failures: 0,
         }
+    }
+
+    /// Returns whether the list needs no further pass.
+    pub(super) fn has_ended(&self) -> bool {
+        matches!(self.list, List::Earlier { .. }) && self.covered.is_some()
     }
 
     /// Ends the pause between two passes.
@@ -184,8 +200,13 @@ impl Walk {
             (List::KeptLonger, _) => Part::PurgedIn(retention..Duration::MAX),
             (List::New { retention }, _) => {
                 let youngest = self.begun.elapsed() + lease;
-                let oldest = self.covered.map_or(youngest + FIRST_NEW, |begun| begun.elapsed() + lease + OVERLAP);
+                let oldest =
+                    lease + self.covered.map_or(self.created.elapsed() + FIRST_NEW, |at| at.elapsed() + OVERLAP);
                 Part::PurgedIn(retention.saturating_sub(oldest)..retention.saturating_sub(youngest))
+            }
+            (List::Earlier { retention }, _) => {
+                let youngest = self.created.elapsed() + lease + FIRST_NEW - OVERLAP;
+                Part::PurgedIn(retention.saturating_sub(youngest + EARLIER)..retention.saturating_sub(youngest))
             }
             (List::All, Next::Anywhere) => {
                 // The other bits of a UUID are not all random.

@@ -1,0 +1,115 @@
+//! Limits how often short-lived owners, such as a `Once` for each job, start their background tasks.
+//!
+//! A purge or a scan calls the store as soon as it starts, which would cost more than the job. So once many owners
+//! have been dropped, only one new task in each [`TURN`] starts at once. The others wait, and usually end with their
+//! owner before they have called the store. A store has no identity, so all stores of a runtime share these turns.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use tokio::{
+    runtime::{self, Handle},
+    time::{Instant, timeout},
+};
+
+use super::Stop;
+
+/// How many owners may be dropped before new tasks take turns.
+const FREE_DROPS: usize = 16;
+
+const TURN: Duration = Duration::from_secs(5);
+
+/// A task without a turn waits this long for each live task. So at most four of them start in a second, however many
+/// jobs run concurrently, and fewer if the store is too slow to let the earlier ones end.
+const WAIT_PER_TASK: Duration = Duration::from_millis(250);
+
+/// The usual interval of a task. The drops are forgotten if no task has had a turn for this long.
+const LONGEST_WAIT: Duration = Duration::from_secs(60);
+
+/// Nothing announces the end of a runtime, so only this many entries are kept.
+const MOST_ENTRIES: usize = 128;
+
+/// Runtimes in tests have their own clocks, and must not delay each other.
+static TURNS: Mutex<VecDeque<(runtime::Id, Chore, Arc<Turns>)>> = Mutex::new(VecDeque::new());
+
+/// The kinds of tasks, each of which has its own turns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Chore {
+    Purge,
+    Scan,
+}
+
+/// What a task has left undone when its owner was dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Left {
+    Nothing,
+    /// The next task gets a turn at once, because jobs may add records faster than one batch in each turn removes.
+    Backlog,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    drops: AtomicUsize,
+    /// Each task has a clone, until it has ended.
+    tasks: Arc<()>,
+    last_turn: Mutex<Option<Instant>>,
+}
+
+impl Turns {
+    pub(super) fn of(runtime: &Handle, chore: Chore) -> Arc<Self> {
+        let mut all = lock(&TURNS);
+        if let Some((.., turns)) = all.iter().find(|(id, kind, _)| (*id, *kind) == (runtime.id(), chore)) {
+            return Arc::clone(turns);
+        }
+        let turns = Arc::<Self>::default();
+        all.truncate(MOST_ENTRIES - 1);
+        all.push_front((runtime.id(), chore, Arc::clone(&turns)));
+        turns
+    }
+
+    pub(super) fn count_drop(&self) {
+        self.drops.fetch_add(1, Relaxed);
+    }
+
+    /// Runs a task in its turn or after its wait, unless its owner is dropped before that. Without a box, this future
+    /// would have room for the task twice.
+    pub(super) async fn run(self: Arc<Self>, stop: Stop, task: BoxFuture<'static, Left>) {
+        let _counted = Arc::clone(&self.tasks);
+        if stop.is_due() || !self.take_turn() && timeout(self.wait(), stop.wait()).await.is_ok() {
+            return;
+        }
+        if task.await == Left::Backlog {
+            *lock(&self.last_turn) = None;
+        }
+    }
+
+    fn take_turn(&self) -> bool {
+        let mut last_turn = lock(&self.last_turn);
+        let since = last_turn.map_or(TURN, |at| at.elapsed());
+        if since >= LONGEST_WAIT {
+            self.drops.store(0, Relaxed);
+        }
+        let is_due = since >= TURN || self.drops.load(Relaxed) < FREE_DROPS;
+        if is_due {
+            *last_turn = Some(Instant::now());
+        }
+        is_due
+    }
+
+    fn wait(&self) -> Duration {
+        let tasks = u32::try_from(Arc::strong_count(&self.tasks) - 1).unwrap_or(u32::MAX);
+        (WAIT_PER_TASK * tasks).min(LONGEST_WAIT)
+    }
+}
+
+// No code of the user runs under these locks.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
