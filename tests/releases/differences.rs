@@ -204,12 +204,15 @@ fn the_previous_release_and_this_version_behave_alike_in_generated_scenarios() {
 
 #[test]
 fn each_accepted_difference_is_in_the_changelog_of_the_next_version() {
+    ACCEPTED.iter().for_each(|accepted| assert_in_changelog(accepted.release, accepted.changelog));
+}
+
+/// Asserts that the changelog has this text in the entry of the version that follows a release.
+pub(super) fn assert_in_changelog(release: &str, text: &str) {
     let changelog = support::read("CHANGELOG.md").replace("\n    ", " ").replace("\n  ", " ");
-    for accepted in ACCEPTED {
-        let (later, _) = changelog.split_once(&format!("\n## {} - ", accepted.release)).unwrap();
-        let (_, next) = later.rsplit_once("\n## ").expect("the next version has a section");
-        assert!(next.contains(accepted.changelog), "the changelog lacks {:?}", accepted.changelog);
-    }
+    let (later, _) = changelog.split_once(&format!("\n## {release} - ")).unwrap();
+    let (_, next) = later.rsplit_once("\n## ").expect("the next version has a section");
+    assert!(next.contains(text), "the changelog lacks {text:?}");
 }
 
 impl Accepted {
