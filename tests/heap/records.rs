@@ -73,6 +73,24 @@ async fn a_record_takes_at_most_256_bytes_of_overhead_and_gives_them_back() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_heap_stays_within_the_counted_bytes_while_a_burst_expires() {
+    alone();
+    let (scope, store) = (Scope::new("tenant"), MemoryStore::new());
+    let (before, pause) = (held(), RETENTION / RECORDS as u32 / 2);
+    for number in 0..RECORDS {
+        settle(&store, &id(&scope, number)).await;
+        tokio::time::advance(pause).await;
+    }
+    tokio::time::advance(RETENTION / 2).await;
+    while store.len() > RECORDS / 20 {
+        tokio::time::advance(pause * 1000).await;
+        store.purge(usize::MAX).await.unwrap();
+        let used = held().saturating_sub(before);
+        assert!(used <= store.bytes(), "{} records take {used} bytes, and count as {}", store.len(), store.bytes());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn forgotten_records_hold_no_memory_until_they_would_have_expired() {
     alone();
     let scope = Scope::new("tenant");
