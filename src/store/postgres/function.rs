@@ -32,8 +32,9 @@ pub(super) const UNEXPECTED_ROLE: &str = "TI003";
 const WAIT_FOR_DISK: &str = "elsif current_setting('synchronous_commit') = 'off' then
         set local synchronous_commit = on;";
 
-/// Does what [`BY_INDEX`](super::statements::BY_INDEX) does, and also for the check of a receipt's foreign key.
-const NO_SCANS: &str = "enable_seqscan=off";
+/// Does what [`BY_INDEX`](super::statements::BY_INDEX) does, and also for the check of a receipt's foreign key. A
+/// trigger's unavoidable scan then looks so expensive that the server would compile it for each call.
+const NO_SCANS: &str = "set enable_seqscan = off set jit = off";
 
 /// A function that belongs to a records table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +77,7 @@ impl Function {
             quoted(table)
         );
         let is_current = format!(
-            "{TAG} select 1 from pg_proc where oid = to_regprocedure({}) and '{NO_SCANS}' = any(proconfig)",
+            "{TAG} select 1 from pg_proc where oid = to_regprocedure({}) and 'enable_seqscan=off' = any(proconfig)",
             quoted(&self.signature(table))
         );
         let is_found = self.find(connection, table).await?;
@@ -85,11 +86,16 @@ impl Function {
         }
         // A function's settings end with the call, so the commit checks deferred constraints under the handler's.
         let settings = if self == Self::Complete { "set lock_timeout = '2s'" } else { "" };
-        let create = format!(
-            "create or replace function {} returns void language plpgsql set {NO_SCANS} {settings} as {}",
-            self.signature(table),
-            quoted(&self.body(table))
-        );
+        let signature = self.signature(table);
+        let create = if is_found {
+            // Replacing it would drop an administrator's settings.
+            format!("alter function {signature} {NO_SCANS}")
+        } else {
+            let body = quoted(&self.body(table));
+            format!(
+                "create or replace function {signature} returns void language plpgsql {NO_SCANS} {settings} as {body}"
+            )
+        };
         let mut savepoint = connection.begin().await?;
         match sqlx::raw_sql(AssertSqlSafe(create)).execute(&mut *savepoint).await {
             Ok(_) => savepoint.commit().await?,

@@ -41,7 +41,7 @@ pub(super) const DURABLE: &str = "case when current_setting('synchronous_commit'
 /// the table grows. The subquery never runs, but the planner adds its cost for each row that a plan reads. That decides
 /// for the index as soon as the planner expects two rows. `enable_seqscan` cannot do this job, because a statement is
 /// planned before it can change a setting, and behind a pooler a session's setting would reach the application.
-pub(super) const BY_INDEX: &str = "(t.attempt > 0 or 0 < all (select t.attempt + generate_series(1, 1000)))";
+pub(super) const BY_INDEX: &str = "(t.status <> '' or 0 < all (select length(t.status) + generate_series(1, 1000)))";
 
 /// True in a session that checks no foreign keys. `NO_FOREIGN_KEYS` is the error for such a session.
 pub(super) const IS_REPLICA: &str = "(current_setting('session_replication_role') = 'replica')";

@@ -81,10 +81,9 @@ mod on_postgres {
         let running = start();
         crash_unmarked().await;
         await_report(&log).await;
-        drop(running);
-
         let marked = "select count(*) from idempotency_keys where purge_at > now() + interval '60 years'";
-        assert_eq!(pool.number(marked).await, 1);
+        support::calls::until("the key is marked", async || (pool.number(marked).await == 1).then_some(())).await;
+        drop(running);
         pool.run("delete from idempotency_keys where scope = 'shop'").await;
 
         // No scan runs during this crash, or in the hour after it.
@@ -111,7 +110,7 @@ mod on_postgres {
 
         let (log, _guard) = Log::start();
         let mut paged = Paged::new(store, 10);
-        paged.most_full_pages = 16;
+        paged.most_full_pages = 50;
         let _restarted = recommended(paged, SOON).recover_after(SOON).layer(());
         await_report(&log).await;
     }
@@ -128,13 +127,13 @@ mod on_postgres {
             purge_at = purge_at - interval '20 minutes' where scope = 'shop'";
         pool.run(age).await;
 
-        // The key lies behind 1,670 responses, so it is on the ninth page.
+        // The key lies behind 1,670 responses, so it is on the 34th page.
         let (log, _guard) = Log::start();
         let paged = Arc::new(Paged::new(store, 2));
         let _restarted = recommended(Arc::clone(&paged), SOON).recover_after(SOON).layer(());
         await_report(&log).await;
         let pages = paged.full_pages.load(std::sync::atomic::Ordering::SeqCst);
-        assert!((8..50).contains(&pages), "{pages}");
+        assert!((33..200).contains(&pages), "{pages}");
     }
 
     #[tokio::test]

@@ -52,9 +52,11 @@ async fn a_table_that_was_vacuumed_with_few_records_is_not_scanned_after_it_has_
         if has_old_functions {
             admin.store().migrate_receipts().await.unwrap();
             admin.run("alter function idempotency_keys_complete_1 reset enable_seqscan").await;
-            admin.run("alter function idempotency_keys_receipt_1 reset all").await;
+            admin.run("alter function idempotency_keys_receipt_1 reset all set work_mem = 7000").await;
         }
         let shop = Shop::with_receipts(database.pool(2).await, database.pool(2).await, ()).await;
+        let own = "select count(*) from pg_proc where 'work_mem=7000' = any(proconfig)";
+        assert_eq!(admin.number(own).await, i64::from(has_old_functions), "an administrator's setting stays");
         admin.run("alter table idempotency_keys set (autovacuum_enabled = off)").await;
         admin.run(&fill(records)).await;
         admin.run("vacuum analyze idempotency_keys").await;
@@ -72,4 +74,20 @@ async fn a_table_that_was_vacuumed_with_few_records_is_not_scanned_after_it_has_
         let scanned = admin.number(scanned).await;
         assert!(scanned < RECORDS, "after a vacuum at {records} records, sequential scans have read {scanned} rows");
     }
+}
+
+/// The server compiles an expensive plan for each execution, which takes a hundred times as long as running it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scan_in_a_trigger_is_not_compiled_in_the_functions_of_the_store() {
+    let database = Server::shared().database().await;
+    let shop = Shop::with_receipts(database.pool(2).await, database.pool(2).await, ()).await;
+    let trigger = r"
+        create function audit() returns trigger language plpgsql as $$ begin
+            assert current_setting('enable_seqscan') = 'on' or current_setting('jit') = 'off'; return null;
+        end $$;
+        create trigger audit after update on idempotency_keys for each row execute function audit();
+        create trigger audit after insert on idempotency_keys_receipts for each row execute function audit()";
+    shop.other.run(trigger).await;
+    assert_eq!(shop.book_anew(vec![Insert("seat")]).await, 201);
+    assert_eq!(shop.transact("k", "select 1", 201).await, 201);
 }
