@@ -40,6 +40,9 @@ const REQUESTS_PER_MINUTE: u32 = 12;
 /// this many runs of the new build, compared with each run of the old one.
 const RUNS: usize = 5;
 
+/// The bytes of a run may grow by this much in any case. That is a connection's buffers, or a few static tables.
+const SPARE_BYTES: f64 = 32.0 * 1024.0;
+
 /// An intended growth.
 struct Accepted {
     /// The last release with the lower count.
@@ -144,15 +147,21 @@ impl Bench {
                         new.push(self.count(1, table, mode, requests).await);
                     }
                     let case = format!("{}, {mode}, {records} records, {blocked} blocked, per {unit}", self.name);
-                    println!("{case}: {:.1?}", new[0]);
-                    lines.extend(growth(&old, &new).into_iter().map(|growth| format!("{case}: {growth}")));
+                    for (name, old, new) in growth(&old, &new) {
+                        let units = match name.as_str() {
+                            "held bytes" => 1.0,
+                            "live tasks" => MINUTES,
+                            _ => MINUTES * f64::from(requests.max(1)),
+                        };
+                        lines.push(format!("{case}: {name} have grown from {:.1} to {:.1}", old / units, new / units));
+                    }
                 }
             }
         }
         lines
     }
 
-    /// Returns the counts per request, or without requests per minute. Tasks and held bytes are totals.
+    /// Returns the counts of one run.
     async fn count(&self, build: usize, table: (u32, u32), mode: &str, requests: u32) -> Counts {
         self.place.remove("traffic").await;
         let before = self.place.counters().await;
@@ -161,13 +170,6 @@ impl Bench {
         for ((name, after), (_, before)) in self.place.counters().await.into_iter().zip(before) {
             assert!(after > before || name == "rows read", "{} does not count {name}", self.name);
             counts.insert(name.to_owned(), (after - before) as f64);
-        }
-        for (name, count) in &mut counts {
-            *count /= match name.as_str() {
-                "held bytes" => 1.0,
-                "live tasks" => MINUTES,
-                _ => MINUTES * f64::from(requests.max(1)),
-            };
         }
         counts
     }
@@ -181,12 +183,13 @@ impl Bench {
     }
 }
 
-/// Describes each count whose lowest new value exceeds its highest old value by more than a tenth.
-fn growth(old: &[Counts], new: &[Counts]) -> Vec<String> {
+/// Returns each count whose lowest new value exceeds its highest old value by more than a tenth.
+fn growth(old: &[Counts], new: &[Counts]) -> Vec<(String, f64, f64)> {
     let grown = |name: &String| {
         let old = old.iter().map(|counts| counts[name]).fold(0.0, f64::max);
         let new = new.iter().map(|counts| counts[name]).fold(f64::MAX, f64::min);
-        (new * 10.0 > old * 11.0).then(|| format!("{name} have grown from {old:.1} to {new:.1}"))
+        let is_spare = name.ends_with("bytes") && new - old <= SPARE_BYTES;
+        (new * 10.0 > old * 11.0 && !is_spare).then(|| (name.clone(), old, new))
     };
     old[0].keys().filter_map(grown).collect()
 }
