@@ -1,8 +1,11 @@
 //! Limits how often short-lived owners, such as a `Once` for each job, start their background tasks.
 //!
 //! A purge or a scan calls the store as soon as it starts, which would cost more than the job. So once many owners
-//! have been dropped, only one new task in each [`TURN`] starts at once. The others wait, and usually end with their
-//! owner before they have called the store. A store has no identity, so all stores of a runtime share these turns.
+//! have been dropped, only a few new tasks in each [`TURN`] start at once. The others wait, and usually end with their
+//! owner before they have called the store.
+//!
+//! A store has no identity, so all stores of a runtime share the turns. Jobs may visit them in a fixed order, so the
+//! first task of a turn starts, and the nth has a chance of one in n. Ten thousand jobs then start about ten tasks.
 
 use std::{
     collections::VecDeque,
@@ -20,6 +23,7 @@ use tokio::{
 };
 
 use super::Stop;
+use crate::random::random_uuid;
 
 /// How many owners may be dropped before new tasks take turns.
 const FREE_DROPS: usize = 16;
@@ -30,7 +34,7 @@ const TURN: Duration = Duration::from_secs(5);
 /// jobs run concurrently, and fewer if the store is too slow to let the earlier ones end.
 const WAIT_PER_TASK: Duration = Duration::from_millis(250);
 
-/// The usual interval of a task. The drops are forgotten if no task has had a turn for this long.
+/// The usual interval of a task. The drops are forgotten if no turn has begun for this long.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
 
 /// Nothing announces the end of a runtime, so only this many entries are kept.
@@ -50,7 +54,7 @@ pub(crate) enum Chore {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Left {
     Nothing,
-    /// The next task gets a turn at once, because jobs may add records faster than one batch in each turn removes.
+    /// A new turn begins at once, because jobs may add records faster than a few batches in each turn remove them.
     Backlog,
 }
 
@@ -59,7 +63,8 @@ pub(super) struct Turns {
     drops: AtomicUsize,
     /// Each task has a clone, until it has ended.
     tasks: Arc<()>,
-    last_turn: Mutex<Option<Instant>>,
+    /// When the current turn began, and how many tasks have been created in it.
+    turn: Mutex<Option<(Instant, usize)>>,
 }
 
 impl Turns {
@@ -86,26 +91,29 @@ impl Turns {
             return;
         }
         if task.await == Left::Backlog {
-            *lock(&self.last_turn) = None;
+            *lock(&self.turn) = None;
         }
     }
 
     fn take_turn(&self) -> bool {
-        let mut last_turn = lock(&self.last_turn);
-        let since = last_turn.map_or(TURN, |at| at.elapsed());
-        if since >= LONGEST_WAIT {
+        let mut turn = lock(&self.turn);
+        if turn.is_some_and(|(begun, _)| begun.elapsed() >= LONGEST_WAIT) {
             self.drops.store(0, Relaxed);
         }
-        let is_due = since >= TURN || self.drops.load(Relaxed) < FREE_DROPS;
-        if is_due {
-            *last_turn = Some(Instant::now());
-        }
-        is_due
+        turn.take_if(|(begun, _)| begun.elapsed() >= TURN);
+        let (_, created) = turn.get_or_insert_with(|| (Instant::now(), 0));
+        *created += 1;
+        // The live tasks lower the chance, so that they do not pile up while the store hangs.
+        let is_chosen = || (random_uuid().as_fields().0 as usize).is_multiple_of(*created + self.live_tasks());
+        *created == 1 || self.drops.load(Relaxed) < FREE_DROPS || is_chosen()
+    }
+
+    fn live_tasks(&self) -> usize {
+        Arc::strong_count(&self.tasks) - 1
     }
 
     fn wait(&self) -> Duration {
-        let tasks = u32::try_from(Arc::strong_count(&self.tasks) - 1).unwrap_or(u32::MAX);
-        (WAIT_PER_TASK * tasks).min(LONGEST_WAIT)
+        (WAIT_PER_TASK * self.live_tasks().try_into().unwrap_or(u32::MAX)).min(LONGEST_WAIT)
     }
 }
 

@@ -208,7 +208,10 @@ pub(crate) fn page<'r, C: Columns + 'r>(
     let mut last = None;
     let mut count = 0;
     for row in rows {
-        page.add(filter, summary(row))?;
+        // Nearly all rows are completed, and the recovery scan does not count them.
+        if !filter.for_recovery || row.text(3).ok().as_deref() != Some("COMPLETED") {
+            page.add(filter, summary(row))?;
+        }
         last = Some(row);
         count += 1;
     }

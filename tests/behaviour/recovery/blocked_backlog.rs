@@ -114,6 +114,30 @@ async fn the_gauge_counts_the_keys_of_the_log_before_the_listing_or_a_slow_page_
 }
 
 #[tokio::test(start_paused = true)]
+async fn neither_harmless_nor_unreadable_records_keep_the_scan_from_reading_all_blocked_keys() {
+    if passed_alone(&[]) {
+        return;
+    }
+    let (exporter, store) = (Exporter::start(), Arc::new(MemoryStore::new()));
+    block(&store, |layer| layer).await;
+    let serving = refunding(recommended(Arc::clone(&store)).without_search(), "payments").0;
+    for key in ["down-1", "down-2", "down-3"] {
+        assert_eq!(pay(&serving, key).await.0, 504);
+    }
+    // A retry may run these keys, so the scan has no reason to remember them.
+    let (fingerprint, lease) = (support::calls::claim().fingerprint, Lease { term: Duration::ZERO, unsettled: DAY });
+    for key in 0..1000 {
+        let claim = Claim::new(Token::random(), fingerprint, lease);
+        let _: Claimed = store.claim(&id(&format!("harmless-{key}")), &claim).await.unwrap();
+    }
+    let mut paged = Paged::new(slow(&store), 1000);
+    paged.is_unavailable = |key| key.starts_with("down");
+    let _service = recommended(paged).recover_after(5 * MINUTE).layer(());
+    sleep(HOUR).await;
+    assert_eq!(exporter.value(BLOCKED), KEYS as u64);
+}
+
+#[tokio::test(start_paused = true)]
 async fn records_that_cannot_be_read_keep_no_other_record_waiting() {
     let (plain, resumable): (Options, Options) = (|layer| layer, Layer::resumable);
     for (failing, other) in [(resumable, plain), (plain, resumable), (plain, plain)] {

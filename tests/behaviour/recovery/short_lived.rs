@@ -46,7 +46,7 @@ async fn thousands_of_short_or_long_jobs_start_few_purges_and_scans_even_if_thos
         sleep(MILLISECOND).await;
         let tasks = Handle::current().metrics().num_alive_tasks();
         let counts = [faulty.calls(Operation::Purge), store.pages.load(SeqCst), tasks];
-        assert!(counts.iter().all(|count| (1..workers + 40).contains(count)), "{workers} workers: {counts:?}");
+        assert!(counts.iter().all(|count| (1..workers + 60).contains(count)), "{workers} workers: {counts:?}");
         sleep(HOUR).await;
         assert_eq!(Handle::current().metrics().num_alive_tasks(), 0);
     }
@@ -60,7 +60,7 @@ async fn a_layer_for_each_request_starts_few_purges_and_scans() {
     let request = async |key: String| assert_eq!(browse(&layer(Arc::clone(&store)).recommended(), &key).await, 200);
     work_for(10 * SECOND, 1, request).await;
     let counts = [faulty.calls(Operation::Purge), store.pages.load(SeqCst)];
-    assert!(counts.iter().all(|count| (1..40).contains(count)), "{counts:?}");
+    assert!(counts.iter().all(|count| (1..60).contains(count)), "{counts:?}");
 }
 
 async fn with_expired_records(records: usize) -> Arc<MapStore> {
@@ -80,6 +80,19 @@ async fn short_jobs_alone_remove_a_backlog_of_expired_records_at_once() {
     let store = with_expired_records(4500).await;
     work_for(6 * SECOND, 1, async |key| job(Once::new(Arc::clone(&store)), key, 10 * MILLISECOND).await).await;
     assert_eq!(store.purge(1000).await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_that_visits_many_stores_in_the_same_order_purges_each_of_them() {
+    let stores = [(); 8].map(|()| Arc::new(Faulty::new(MemoryStore::new())));
+    for visit in 0..500 {
+        for store in &stores {
+            job(Once::new(Arc::clone(store)), visit.to_string(), 10 * MILLISECOND).await;
+        }
+        sleep(MINUTE / 2).await;
+    }
+    let purges = stores.map(|store| store.calls(Operation::Purge));
+    assert!(purges.iter().all(|purges| *purges > 10), "{purges:?}");
 }
 
 #[tokio::test(start_paused = true)]

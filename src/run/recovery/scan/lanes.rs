@@ -1,7 +1,7 @@
 //! The order in which the scan examines its findings.
 //!
 //! A crash loop can block so many keys that reading them takes an hour. So the findings wait in lanes, and each lane
-//! gets a page in turn. Neither a long lane nor one whose lookups fail can then hold up another.
+//! gets a page in turn. Neither a long lane nor one whose lookups fail can then starve another.
 
 use std::{
     cmp::Reverse,
@@ -27,11 +27,13 @@ pub(super) enum Lane {
     Waiting,
 }
 
+/// The longest step list comes first, and then the youngest record. The last number is that of the entry.
+type Place = (Reverse<Option<u64>>, Option<Duration>, u64);
+
 #[derive(Default)]
 pub(super) struct Lanes {
     work: VecDeque<Name>,
-    /// The longest step list comes first, and then the youngest record. The last number is that of the entry.
-    unread: BTreeMap<(Reverse<Option<u64>>, Option<Duration>, u64), Name>,
+    unread: BTreeMap<Place, Name>,
     waiting: VecDeque<Name>,
     entries: u64,
 }
