@@ -31,10 +31,7 @@ pub(crate) fn resolve(options: &Options, engine: &Engine) -> (Rules, Policy, Opt
     let sender = changes(options).sender.unwrap_or(Sender::Client);
     let rules = rules(options, engine, run.set_up, options::resolve(&run, sender, engine).lease);
     run.recover = options.recover.iter().map(|recover| (recover.0)(rules.clone())).reduce(Recovery::and);
-    let mut policy = options::resolve(&run, sender, engine);
-    // A layer that is never applied is only a template for its clones, so it scans only if it has a recovery function.
-    policy.searches_unused &= run.recover.is_some();
-    (rules, policy, run.recover)
+    (rules, options::resolve(&run, sender, engine), run.recover)
 }
 
 /// Returns the run options of the user and the preset, except for the recovery.

@@ -244,7 +244,7 @@ fn may_happen(rejection: &Rejection, shared: &Shared) -> bool {
         // Only the application knows its statuses.
         Rejection::Custom { .. } => false,
         Rejection::UnknownCaller => rules.scope.is_some(),
-        Rejection::OutcomeUnknown => engine.policy.blocks_after_crash(),
+        Rejection::OutcomeUnknown => !engine.policy.retries.reruns(),
         Rejection::StoreFull => engine.policy.outage == OnOutage::Refuse,
         Rejection::TooManyRuns => engine.policy.max_runs.is_some(),
         Rejection::TimedOut => engine.policy.run_timeout.is_some(),

@@ -10,7 +10,7 @@ use crate::{
     observe,
     random::random_uuid,
     reject::Rejection,
-    run::{Attempt, Coordinator},
+    run::{Attempt, Coordinator, Role},
     store::RecordId,
 };
 
@@ -32,9 +32,8 @@ pub(super) fn identify(rules: &Rules, head: &request::Parts) -> Result<Option<Re
 
 /// Returns an engine whose records expire soon, unless they may be partially completed. It shares all other state.
 pub(super) fn coordinator(keyed: &Coordinator) -> Arc<Coordinator> {
-    keyed.without_retries(|policy| {
+    keyed.for_role(Role::Keyless, |policy| {
         policy.retention = policy.retention.min(RETENTION);
-        policy.is_keyless = true;
         // Its client has probably sent the request again, so finishing this one would charge twice.
         policy.recovered.retain(|kind| kind.decision.is_none());
     })

@@ -61,7 +61,7 @@ impl Journal {
     /// Returns whether a recovery would wrongly report that nothing was charged, because it knows a step by another
     /// name.
     pub(super) fn denies(&self, restriction: Restriction, is_error: bool) -> bool {
-        self.role == Role::Compensator && restriction >= Restriction::Errors && (is_error || self.calls.absent_result)
+        self.role.may_compensate() && restriction >= Restriction::Errors && (is_error || self.calls.absent_result)
     }
 
     /// Notes that a step is about to start, so the work is continuing after its latest failures.
@@ -101,7 +101,7 @@ impl Journal {
 
     fn excuses(&self, index: usize) -> Excuses {
         let has_own_step = self.owner.as_ref().is_some_and(|owner| owner.is_recovering);
-        let ignores_steps = self.role == Role::Compensator && !self.calls.any && !self.calls.read;
+        let ignores_steps = self.role.may_compensate() && !self.calls.any && !self.calls.read;
         Excuses { ignores_steps, has_met_item: self.calls.item, has_met_later: index < self.calls.latest, has_own_step }
     }
 }
@@ -116,7 +116,7 @@ fn restriction(step: &Step, role: Role, excuses: Excuses) -> Restriction {
         // The work has seen the error of its own step, and knows best what that means.
         _ if step.origin == Origin::ThisRun && !step.work.is_in_doubt() => Restriction::None,
         _ if step.work != Work::NotBegun => Restriction::Doubtful,
-        Visit::Read if role == Role::Compensator => Restriction::Doubtful,
+        Visit::Read if role.may_compensate() => Restriction::Doubtful,
         _ if stored.is_finished() && stored.is_item && excuses.has_met_item => Restriction::None,
         _ if is_superseded(step, role, excuses) && excuses.has_own_step => Restriction::Doubtful,
         _ if is_superseded(step, role, excuses) => Restriction::Errors,
@@ -130,7 +130,7 @@ fn restriction(step: &Step, role: Role, excuses: Excuses) -> Restriction {
 
 fn is_superseded(step: &Step, role: Role, excuses: Excuses) -> bool {
     let is_before = excuses.has_met_later && !step.stored.flags.has(Flag::Concurrent);
-    role == Role::Compensator && step.stored.is_finished() && is_before
+    role.may_compensate() && step.stored.is_finished() && is_before
 }
 
 #[cfg(test)]
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn what_keeps_a_handler_from_beginning_a_step_keeps_it_from_committing() {
         for step in all().filter(|step| step.visit == Visit::Unseen) {
-            let journal = journal(Mode::Lenient, step);
+            let journal = journal(Mode::Plain, step);
             let bars_commits = journal.lenient_restriction(0) == Restriction::Commits;
             assert_eq!(journal.first_awaited(usize::MAX).is_some(), bars_commits, "{journal:?}");
         }

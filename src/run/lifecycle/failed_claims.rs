@@ -60,7 +60,7 @@ impl RunContext {
 
     async fn look_for_claim(&self, run_guard: RunGuard) {
         let policy = &self.engine.policy;
-        let may_block = policy.blocks_after_crash();
+        let may_block = !policy.retries.reruns();
         let longest = if may_block { policy.retention.max(policy.lease) } else { policy.lease };
         let pauses = if may_block { &PAUSES[..] } else { &PAUSES[..SHORT_PAUSES] };
         let undo = || {

@@ -146,7 +146,7 @@ impl<'a> Supervisor<'a> {
         let run = self.run;
         let policy = &self.run.engine.policy;
         let mut poll = Poll::Pending;
-        let mut poll_work = || match policy.enforces_shape {
+        let mut poll_work = || match policy.is_resumable() {
             true => RESUMABLE.sync_scope(Arc::clone(run), || work(cx)),
             false => work(cx),
         };

@@ -171,13 +171,13 @@ pub(in crate::run) fn judge(report: WorkReport, mut facts: RunFacts) -> (FinalWr
     let (final_write, gets) = match facts.mode {
         Mode::Resumable if facts.is_half_done || facts.effects >= Effects::CommitInDoubt => half_done(report, facts),
         Mode::Resumable => untouched(report, facts),
-        Mode::Lenient => lenient::judge(report, facts),
+        Mode::Plain => lenient::judge(report, facts),
     };
     // If the final write is lost, a recovery resumes the work, and may do what this response has declined to do.
     let may_be_contradicted = match facts.mode {
         // The recovery produces the same response if the record has everything that this response depends on.
         Mode::Resumable => facts.has_unsaved || !facts.is_half_done,
-        Mode::Lenient => response_kind != ResponseKind::Success,
+        Mode::Plain => response_kind != ResponseKind::Success,
     };
     let needs_write =
         gets == ClientGets::Own && response_kind.looks_final() && facts.looks_half_done && may_be_contradicted;

@@ -246,7 +246,7 @@ mod tests {
     fn run() -> Arc<RunContext> {
         let engine = Arc::new(Engine::new(Arc::new(crate::MemoryStore::new()), None));
         let id = RecordId::new(Scope::new(""), IdempotencyKey::new("k").unwrap());
-        let claim = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), engine.policy.lease());
+        let claim = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), engine.lease);
         Arc::new(RunContext::new(&engine, id, claim, 1, Some(Instant::now())))
     }
 

@@ -11,7 +11,7 @@ use crate::{
     store::{
         Claim, Lease, RecordId,
         batch::{Call, Write},
-        search::purge_after,
+        lifetime::purge_after,
         sql::rows::{self, identity},
     },
 };

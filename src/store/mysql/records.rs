@@ -21,7 +21,7 @@ use crate::{
         batch::{Call, Write, WriteResult, Written},
         diagnosed,
         error::Retry,
-        search::purge_after,
+        lifetime::purge_after,
         sql::{
             connections::Purpose,
             retries::RETRY_DELAY,

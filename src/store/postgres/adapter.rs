@@ -17,7 +17,7 @@ use crate::{
         Claim, Claimed, Cursor, Fenced, Filter, Inspect, Keeping, Lease, Page, ReceiptStatement, Record, RecordId,
         Store, StoreError, Token,
         batch::Write,
-        search::Marks,
+        scan::Marks,
         sql::{
             listing::{self, Listing, Window},
             rows::Position,

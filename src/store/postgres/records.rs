@@ -14,7 +14,7 @@ use crate::store::{
     Claim, Claimed, Fenced, Record, RecordId, StoreError, Token,
     batch::{Call, Write, WriteResult, Written},
     error::Retry,
-    search::{UNTIL_FINISHED, purge_after},
+    lifetime::{Kept, purge_after},
     sql::{
         connections::Purpose,
         retries::MAX_TRIES,
@@ -257,7 +257,7 @@ pub(super) fn parameters(calls: &[Call]) -> Vec<Value<'_>> {
 /// sets the mark.
 fn first_purge_after(claim: &Claim) -> Duration {
     let unsettled = claim.lease.unsettled;
-    match claim.likely_retention.filter(|_| claim.replaces.is_none() && unsettled >= UNTIL_FINISHED) {
+    match claim.likely_retention.filter(|_| claim.replaces.is_none() && unsettled >= Kept::UntilFinished.lifetime()) {
         Some(seconds) => unsettled.min(Duration::from_secs(seconds.get().into())),
         None => purge_after(unsettled),
     }

@@ -16,7 +16,7 @@ use super::{
     record::{HEAD_END, RESPONSE, damaged, expires_in, head, id_of, lease, name},
     scripts::SCRIPTS,
 };
-use crate::store::{Cursor, Filter, Inspect, Keeping, Page, Phase, RecordId, StoreError, Summary, Token, search::Part};
+use crate::store::{Cursor, Filter, Inspect, Keeping, Page, Phase, RecordId, StoreError, Summary, Token, scan::Part};
 
 /// How often a record is read without a script if it keeps changing.
 const READS: usize = 5;

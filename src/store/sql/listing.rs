@@ -5,7 +5,8 @@ use std::{ops::Range, time::Duration};
 use super::rows::{self, Columns, MAX_ROWS, Position, micros};
 use crate::store::{
     Cursor, Filter, Page, StoreError,
-    search::{MARKED, Marks, Part},
+    lifetime::MARKED,
+    scan::{Marks, Part},
 };
 
 /// The column that follows those of [`rows::page`] in a list by `purge_at`.

@@ -22,7 +22,7 @@ use crate::{
         Store, StoreError, Token,
         batch::{Backend, Batching, Call, Kind, Write, WriteResult, Written},
         home::Home,
-        search::purge_after,
+        lifetime::purge_after,
         sql::{
             failed_claim,
             listing::{self, Listing, Window},

@@ -9,7 +9,7 @@ use crate::{
     response::StoredResponse,
     store::{
         Fenced, RecordId, StoreError, Token,
-        search::purge_after,
+        lifetime::purge_after,
         sql::rows::{identity, micros},
     },
 };

@@ -11,13 +11,13 @@ use crate::{
         journal::Journal,
         rules::{
             clock,
-            policy::{OnAbandoned, Policy},
+            policy::{Policy, Retries},
         },
         state::engine::Engine,
     },
     store::{
         Fenced, Record, RecordId, StoreError, StoredStep, Token,
-        search::{Kept, Stuck},
+        lifetime::{Kept, Stuck},
         steps::{Flag, Owner},
     },
 };
@@ -43,23 +43,22 @@ impl<'a> Obstacle<'a> {
         journal: &'a Journal,
         mark: Option<Stuck>,
     ) -> Option<Self> {
-        let is_completer = policy.kind(None).is_none_or(|kind| kind.name != owner.name);
+        let is_recover_from = policy.kind(None).is_none_or(|kind| kind.name != owner.name);
         let of_step = |step: &'a StoredStep| {
             // Each command of an operator allows one more try, for example with a corrected function.
             let is_confirmed = step.flags.has(Flag::Rejected) && !record.is_resumed();
-            let reason = match policy.abandoned {
+            let reason = match policy.retries {
                 _ if is_confirmed && step.flags.has(Flag::Settled) => Stuck::WrongResult,
                 _ if !step.is_in_doubt() || step.flags.has(Flag::Tolerated) => return None,
-                OnAbandoned::Refuse if is_completer => Stuck::Blocked,
+                Retries::Refuse if is_recover_from => Stuck::Blocked,
                 // The function of `recover` need not call the step at all.
-                _ if is_too_old(policy, step, since) && (is_completer || is_confirmed) => Stuck::StepTooOld,
+                _ if is_too_old(policy, step, since) && (is_recover_from || is_confirmed) => Stuck::StepTooOld,
                 _ => return None,
             };
             Some(Self { reason, step: Some(step.name()), is_confirmed })
         };
         // Recoveries continue, because the callback may give a different verdict next time.
-        let by_callback =
-            mark.filter(|mark| *mark == Stuck::Blocked && matches!(policy.abandoned, OnAbandoned::Ask(_)));
+        let by_callback = mark.filter(|mark| *mark == Stuck::Blocked && matches!(policy.retries, Retries::Ask(_)));
         let of_steps = journal.stored_steps().filter_map(of_step).min_by_key(|obstacle| !obstacle.is_confirmed);
         of_steps.or(by_callback.map(Self::from))
     }
@@ -100,9 +99,9 @@ pub(super) async fn report(
     }
     // Do not mark a record that its layer wants to expire, because the mark would keep it. Marks only increase, so
     // scans with different options converge on one reason.
-    if Kept::of(&finding.summary) != Kept::Briefly
+    if !matches!(Kept::of(&finding.summary), Kept::For(_))
         && finding.mark(record) < Some(reason)
-        && let Ok(Some(Fenced::Applied)) = keep(engine, id, record.token, reason.mark()).await
+        && let Ok(Some(Fenced::Applied)) = keep(engine, id, record.token, Kept::Stuck(reason)).await
     {
         finding.marked = Some((record.token, reason));
     }
@@ -113,9 +112,10 @@ pub(super) async fn keep(
     engine: &Engine,
     id: &RecordId,
     token: Token,
-    unsettled: Duration,
+    kept: Kept,
 ) -> Result<Option<Fenced>, StoreError> {
-    let Some(call) = engine.store.as_inspect().and_then(|store| store.keep_abandoned(id, token, unsettled)) else {
+    let Some(call) = engine.store.as_inspect().and_then(|store| store.keep_abandoned(id, token, kept.lifetime()))
+    else {
         return Ok(None);
     };
     engine.with_timeout("renew", call).await.map(Some)

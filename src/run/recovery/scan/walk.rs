@@ -9,7 +9,8 @@ use crate::{
     random::random_uuid,
     store::{
         Cursor, Filter, Inspect, StoreError, Summary,
-        search::{MARKED, Marks, Part},
+        lifetime::MARKED,
+        scan::{Marks, Part},
     },
     timeout::with_timeout,
 };

@@ -14,7 +14,8 @@ use crate::{
     run::{admin::settle::Settled, rules::admission::Silence, state::coordinator::Coordinator},
     store::{
         Record, RecordId,
-        search::{Kept, LATE_RETRIES, Marks},
+        lifetime::{Kept, LATE_RETRIES},
+        scan::Marks,
     },
 };
 
@@ -41,7 +42,7 @@ impl Empty<'_> {
         let kept = (record.attempt == finding.summary.attempt).then(|| Kept::of(&finding.summary));
         let kept_for = match kept {
             // The record does not show its layer's retention. A custom store may also represent "forever" as a century.
-            Some(Kept::UntilFinished) => engines.rerun_retention().map(|retention| retention.max(LATE_RETRIES)),
+            Some(Kept::UntilFinished) => engines.expiring_retention().map(|retention| retention.max(LATE_RETRIES)),
             kept => kept.and_then(Kept::without_work),
         };
         if kept_for.is_some_and(|time| since >= time) && matches!(engine.release(id, record).await, Ok(Settled::Done)) {
@@ -56,10 +57,10 @@ impl Empty<'_> {
             let expires_in = kept_for.map_or(finding.expiry_without_work(), |time| time.saturating_sub(since));
             engine.warnings.emit(&Event::KeyBlocked(id, expires_in));
             // Writing the lifetime again marks the record, so that instances that start later find it too.
-            if let (Marks::AtRenewal, Some(Kept::WithoutWork(_)), Some(time)) = (marks, kept, kept_for)
+            if let (Marks::AtRenewal, Some(kept @ Kept::WithoutWork(_))) = (marks, kept)
                 && !finding.is_marked()
             {
-                let _ = keep(engine, id, record.token, Kept::mark_without_work(time)).await;
+                let _ = keep(engine, id, record.token, kept).await;
             }
         }
         Examined::Unaccounted { token: record.token, read_at: Instant::now() }

@@ -20,7 +20,7 @@ const RESTRICTIONS: [Restriction; 5] =
 
 fn every_combination() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
     let facts = |(effects, restriction), bits: usize| RunFacts {
-        mode: [Mode::Lenient, Mode::Resumable][bits / 128],
+        mode: [Mode::Plain, Mode::Resumable][bits / 128],
         attempt: if bits & 1 > 0 { 2 } else { 1 },
         effects,
         restriction,
