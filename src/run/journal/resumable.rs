@@ -134,7 +134,7 @@ impl Journal {
     /// Returns a step that an operator has retracted so that it runs again, but that a completer has omitted because it
     /// encloses or precedes the decision.
     pub(in crate::run) fn retracted_before_decision(&self) -> Option<&StoredStep> {
-        let is_omitted = |step: &Step| step.is_requested() && step.visit != Visit::Skipped;
+        let is_omitted = |step: &Step| step.stored.is_requested() && step.visit != Visit::Skipped;
         let omitted = (0..self.calls.start).find(|at| is_omitted(&self.steps[*at]) && !self.is_passed(*at));
         omitted.map(|at| &self.steps[at].stored)
     }

@@ -181,11 +181,6 @@ impl Step {
         self.sent != Sent::Nothing && self.stored.may_have_taken_effect()
     }
 
-    /// Returns whether an operator has retracted the step so that it runs again, and no attempt has finished it since.
-    pub(super) fn is_requested(&self) -> bool {
-        self.stored.flags.has(Flag::Retracted) && !self.stored.is_finished()
-    }
-
     /// Returns whether an earlier attempt has only recorded this step's intent, so the step counts as new.
     pub(super) fn is_unsent(&self) -> bool {
         (self.origin, self.work, self.sent) == (Origin::AnotherRun, Work::NotBegun, Sent::Nothing)
@@ -203,7 +198,7 @@ impl Step {
     pub(super) fn end_retraction(&mut self) {
         if std::mem::take(&mut self.is_retracted) && self.work == Work::Returned && self.sent == Sent::Latest {
             self.sent = Sent::Nothing;
-            self.stored.begun_at.take_if(|_| !self.stored.flags.has(Flag::KeepsTime));
+            self.stored.forget_start();
         }
     }
 

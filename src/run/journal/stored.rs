@@ -95,15 +95,10 @@ impl Journal {
     }
 
     /// Prepares the final write by flagging the steps that have sent nothing. An earlier write must not carry that
-    /// flag, because it could arrive after the step has started again.
+    /// flag, because it could arrive after the step has been sent, and the key could then be released.
     pub(in crate::run) fn flag_unsent(&mut self) {
-        let is_unsent = |step: &&mut Step| step.sent == Sent::Nothing && !step.stored.is_finished();
-        for Step { stored, .. } in self.steps.iter_mut().filter(is_unsent) {
-            if stored.may_have_taken_effect() {
-                [Flag::Receipt, Flag::Unsent].into_iter().for_each(|flag| stored.flags.add(flag));
-                stored.begun_at.take_if(|_| !stored.flags.has(Flag::KeepsTime));
-            }
-        }
+        let is_unsent = |step: &&mut Step| step.sent == Sent::Nothing && step.stored.is_in_doubt();
+        self.steps.iter_mut().filter(is_unsent).for_each(|step| step.stored.mark_unsent());
     }
 
     fn listed_results(&self) -> usize {
@@ -171,11 +166,7 @@ impl Journal {
         for mut other in others {
             let is_new = self.steps.position(&other.name).is_none();
             let index = self.steps.add(&other.name);
-            // An earlier version keeps the flag `Unsent` when it sends the call, but removes `Receipt`. So both are
-            // required.
-            let is_unsent = other.flags.take(Flag::Unsent) && other.flags.take(Flag::Receipt);
-            // Such a version also gives an unsent call a start time, although the call has not started.
-            other.begun_at.take_if(|_| is_unsent && !other.flags.has(Flag::KeepsTime));
+            let is_unsent = other.take_unsent();
             let step = &mut self.steps[index];
             // Resumable work never shares its record with another run, so any step that it already knows is its own.
             if !is_unsent && (is_new || self.mode != Mode::Resumable && other.may_have_taken_effect()) {
