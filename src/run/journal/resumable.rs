@@ -119,7 +119,7 @@ impl Journal {
         }
     }
 
-    /// Skips the finished or optional steps that precede this decision, because a completer starts after the decision.
+    /// Skips the finished or optional steps that precede this decision, because a `recover_from` function starts after the decision.
     pub(in crate::run) fn pass_steps_before(&mut self, decision: &str) {
         self.calls.start = self.steps.position(decision).unwrap_or_default();
         for index in 0..self.calls.start {
@@ -131,7 +131,7 @@ impl Journal {
         }
     }
 
-    /// Returns a step that an operator has retracted so that it runs again, but that a completer has omitted because it
+    /// Returns a step that an operator has retracted so that it runs again, but that a `recover_from` function has omitted because it
     /// encloses or precedes the decision.
     pub(in crate::run) fn retracted_before_decision(&self) -> Option<&StoredStep> {
         let is_omitted = |step: &Step| step.stored.is_requested() && step.visit != Visit::Skipped;

@@ -3,7 +3,7 @@
 //! A front end describes the response of a handler or a recovery in a [`WorkReport`]. [`judge`] combines that report
 //! with the [facts](RunFacts) that the engine has collected. This module uses no clock and no store.
 
-mod lenient;
+mod plain;
 
 use super::mode::Mode;
 use crate::response::StoredResponse;
@@ -95,9 +95,9 @@ pub(in crate::run) struct RunFacts {
     /// path.
     pub(in crate::run) has_unsaved: bool,
     /// Whether another run may have begun steps, and the store cannot tell.
-    pub(in crate::run) is_behind: bool,
+    pub(in crate::run) may_miss_steps: bool,
     /// Whether an abandoned record would keep a retry from running.
-    pub(in crate::run) guards_reruns: bool,
+    pub(in crate::run) needs_settling: bool,
 }
 
 /// What the client of a run gets.
@@ -164,14 +164,14 @@ impl FinalWrite {
 /// Chooses the final write and the client's response. A conclusive response is stored. If the work stays partially
 /// completed, the client gets a retryable response.
 pub(in crate::run) fn judge(report: WorkReport, mut facts: RunFacts) -> (FinalWrite, ClientGets) {
-    if facts.is_behind {
+    if facts.may_miss_steps {
         facts.restriction = facts.restriction.max(Restriction::Commits);
     }
     let response_kind = report.response_kind;
     let (final_write, gets) = match facts.mode {
         Mode::Resumable if facts.is_half_done || facts.effects >= Effects::CommitInDoubt => half_done(report, facts),
         Mode::Resumable => untouched(report, facts),
-        Mode::Plain => lenient::judge(report, facts),
+        Mode::Plain => plain::judge(report, facts),
     };
     // If the final write is lost, a recovery resumes the work, and may do what this response has declined to do.
     let may_be_contradicted = match facts.mode {
@@ -204,8 +204,8 @@ fn untouched(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
     let is_final = is_final(&report, facts);
     let response_kind = report.response_kind;
     // Only a decision, a commit or a call that sent nothing has failed.
-    let is_own_failure = facts.effects == Effects::None && !facts.has_writes && !facts.is_behind;
-    let own = if facts.is_behind && response_kind != ResponseKind::Success {
+    let is_own_failure = facts.effects == Effects::None && !facts.has_writes && !facts.may_miss_steps;
+    let own = if facts.may_miss_steps && response_kind != ResponseKind::Success {
         response_kind.unstored()
     } else {
         ClientGets::Own
@@ -221,7 +221,7 @@ fn untouched(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
         FinalWrite::Release => (FinalWrite::Release, own),
         // The handler did not request `Outcome::Interrupted`, so there is no reason to block the key.
         FinalWrite::Abandon
-            if facts.effects == Effects::Failed || response_kind == ResponseKind::Missing && facts.guards_reruns =>
+            if facts.effects == Effects::Failed || response_kind == ResponseKind::Missing && facts.needs_settling =>
         {
             (FinalWrite::Release, own)
         }

@@ -238,7 +238,7 @@ mod tests {
         key::{IdempotencyKey, Scope},
         run::{
             rules::final_write::WorkReport,
-            state::{context::Tenure, engine::Engine, facts::Noticed},
+            state::{context::LeaseState, engine::Engine, facts::Noticed},
         },
         store::Claim,
     };
@@ -273,7 +273,7 @@ mod tests {
         assert!(matches!(running.register(&run), Registered::NeedsRenewer(_)));
 
         let early = run.watch().unwrap();
-        run.state().set_tenure(Tenure::Taken);
+        run.state().set_lease_state(LeaseState::TakenOver);
         early.await;
         assert!(run.watch().is_none());
         assert_eq!(active_runs.live(), 1, "a drain waits for it");

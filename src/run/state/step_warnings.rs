@@ -18,12 +18,12 @@ pub(super) struct Ending<'a> {
     pub(super) gets: ClientGets,
     pub(super) facts: RunFacts,
     /// The step that restricts this attempt most.
-    pub(super) unaccounted: Option<&'a StoredStep>,
+    pub(super) unresolved: Option<&'a StoredStep>,
     /// Whether the work has asked to store an error.
     pub(super) is_error: bool,
     /// Whether the response is still being produced.
     pub(super) is_partial: bool,
-    /// Whether the unaccounted step keeps the response from being stored.
+    /// Whether the unresolved step keeps the response from being stored.
     pub(super) is_barred: bool,
 }
 
@@ -67,7 +67,7 @@ impl StepWarning {
     fn of_stored_response(ending: &Ending<'_>, journal: &Journal) -> Vec<Self> {
         let stored_over = |step: &StoredStep| Self::StoredOver(step.name().to_owned());
         let mut warnings = Vec::new();
-        match ending.unaccounted {
+        match ending.unresolved {
             Some(step) if step.is_finished() => {
                 warnings.push(Self::LeftOut(step.name().to_owned()));
                 // The warning about a harmless omitted step must not hide a charge that may have arrived.
@@ -84,7 +84,7 @@ impl StepWarning {
 
     fn of_unstored_response(ending: &Ending<'_>, journal: &Journal) -> Option<Self> {
         let is_withheld = ending.is_barred && (ending.is_error || ending.gets == ClientGets::NotCommitted);
-        let name = ending.unaccounted.filter(|_| is_withheld)?.name().to_owned();
+        let name = ending.unresolved.filter(|_| is_withheld)?.name().to_owned();
         Some(if journal.has_failed(&name) { Self::Failed(name) } else { Self::NotReplayed(name) })
     }
 }

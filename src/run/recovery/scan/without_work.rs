@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     observe::Event,
-    run::{admin::settle::Settled, rules::admission::Silence, state::coordinator::Coordinator},
+    run::{admin::settle::Settled, rules::admission::Block, state::coordinator::Coordinator},
     store::{
         Record, RecordId,
         lifetime::{Kept, LATE_RETRIES},
@@ -26,7 +26,7 @@ pub(super) struct Empty<'a> {
     /// The time since its lease has ended.
     pub(super) since: Duration,
     /// Exists if plain mode blocks its key.
-    pub(super) silence: Option<Silence>,
+    pub(super) block: Option<Block>,
 }
 
 impl Empty<'_> {
@@ -37,7 +37,7 @@ impl Empty<'_> {
         finding: &Finding,
         marks: Marks,
     ) -> Examined {
-        let Self { id, record, since, silence } = *self;
+        let Self { id, record, since, block } = *self;
         // A later attempt would have changed the lifetime.
         let kept = (record.attempt == finding.summary.attempt).then(|| Kept::of(&finding.summary));
         let kept_for = match kept {
@@ -48,12 +48,12 @@ impl Empty<'_> {
         if kept_for.is_some_and(|time| since >= time) && matches!(engine.release(id, record).await, Ok(Settled::Done)) {
             return Examined::Settled;
         }
-        match silence {
+        match block {
             None => return Examined::Settled,
-            Some(Silence::MayBeAlive) => return Examined::Open,
-            Some(Silence::Final) => {}
+            Some(Block::MayBeAlive) => return Examined::Open,
+            Some(Block::Final) => {}
         }
-        if !matches!(finding.state, Examined::Unaccounted { token, .. } if token == record.token) {
+        if !matches!(finding.state, Examined::Blocked { token, .. } if token == record.token) {
             let expires_in = kept_for.map_or(finding.expiry_without_work(), |time| time.saturating_sub(since));
             engine.warnings.emit(&Event::KeyBlocked(id, expires_in));
             // Writing the lifetime again marks the record, so that instances that start later find it too.
@@ -63,6 +63,6 @@ impl Empty<'_> {
                 let _ = keep(engine, id, record.token, kept).await;
             }
         }
-        Examined::Unaccounted { token: record.token, read_at: Instant::now() }
+        Examined::Blocked { token: record.token, read_at: Instant::now() }
     }
 }

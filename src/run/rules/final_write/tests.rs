@@ -28,8 +28,8 @@ fn every_combination() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
         is_half_done: bits & 4 > 0,
         looks_half_done: bits & 8 > 0,
         has_unsaved: bits & 16 > 0,
-        is_behind: bits & 32 > 0,
-        guards_reruns: bits & 64 > 0,
+        may_miss_steps: bits & 32 > 0,
+        needs_settling: bits & 64 > 0,
     };
     let pairs = EFFECTS.into_iter().flat_map(|effects| RESTRICTIONS.map(|restriction| (effects, restriction)));
     let all = pairs.flat_map(move |pair| (0..2 * 128).map(move |bits| facts(pair, bits)));
@@ -39,7 +39,8 @@ fn every_combination() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
 /// The combinations for work that is not resumable, and that neither another run nor a recovery can contradict. Tests
 /// of their own cover those two cases.
 fn all() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
-    every_combination().filter(|(_, facts)| facts.mode != Mode::Resumable && !facts.is_behind && !facts.looks_half_done)
+    every_combination()
+        .filter(|(_, facts)| facts.mode != Mode::Resumable && !facts.may_miss_steps && !facts.looks_half_done)
 }
 
 fn is_retried(response_kind: ResponseKind) -> bool {
@@ -97,7 +98,7 @@ fn no_refusal_looks_final_if_another_run_may_have_begun_a_step() {
         for report in
             [complete(ResponseKind::FinalError), WorkReport::new(FinalWrite::Release, ResponseKind::FinalError)]
         {
-            assert_eq!(judge(report, RunFacts { is_behind: true, ..facts }).1, ClientGets::NotCommitted);
+            assert_eq!(judge(report, RunFacts { may_miss_steps: true, ..facts }).1, ClientGets::NotCommitted);
         }
     }
 }
@@ -155,7 +156,7 @@ fn a_run_without_a_response_releases_only_untouched_resumable_work_that_would_be
     for (_, facts) in every_combination().filter(|(response_kind, _)| *response_kind == ResponseKind::Missing) {
         let is_untouched =
             facts.mode == Mode::Resumable && !facts.is_half_done && facts.effects < Effects::CommitInDoubt;
-        let is_released = is_untouched && (facts.guards_reruns || facts.effects == Effects::Failed);
+        let is_released = is_untouched && (facts.needs_settling || facts.effects == Effects::Failed);
         match judge(WorkReport::interrupted(), facts) {
             (FinalWrite::Release, ClientGets::Own) if is_released => {}
             (FinalWrite::Abandon, ClientGets::Own) if !is_released => {}
@@ -167,12 +168,13 @@ fn a_run_without_a_response_releases_only_untouched_resumable_work_that_would_be
 #[test]
 fn a_guard_against_reruns_changes_nothing_for_a_run_with_a_response() {
     let has_response = |response_kind| response_kind != ResponseKind::Missing;
-    for (response_kind, facts) in every_combination().filter(|(kind, facts)| has_response(*kind) && facts.guards_reruns)
+    for (response_kind, facts) in
+        every_combination().filter(|(kind, facts)| has_response(*kind) && facts.needs_settling)
     {
-        let judged = |guards_reruns| {
+        let judged = |needs_settling| {
             let reports = [FinalWrite::Release, FinalWrite::Abandon].map(|write| WorkReport::new(write, response_kind));
             let reports = reports.into_iter().chain([complete(response_kind)]);
-            let judged = reports.map(|report| judge(report, RunFacts { guards_reruns, ..facts }));
+            let judged = reports.map(|report| judge(report, RunFacts { needs_settling, ..facts }));
             Vec::from_iter(judged.map(|(final_write, gets)| (discriminant(&final_write), gets)))
         };
         assert_eq!(judged(true), judged(false), "{response_kind:?} with {facts:?}");
