@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use super::Once;
 use crate::{
-    options::RunOptions,
-    run::{Engine, EngineHandle},
+    options::{RunOptions, engine},
     store::TransactionalStore,
 };
 
@@ -41,6 +40,6 @@ impl Once {
     #[must_use]
     pub fn transactional(store: impl TransactionalStore) -> Self {
         let store = Arc::new(store);
-        Self::with_options(&EngineHandle::new(Engine::new(Arc::clone(&store) as _, Some(store))), RunOptions::default())
+        Self::with_options(&engine(Arc::clone(&store) as _, Some(store)), RunOptions::default())
     }
 }

@@ -29,9 +29,10 @@ const REQUEST_LIMIT: usize = 2 * 1024 * 1024;
 pub(crate) fn resolve(options: &Options, engine: &Engine) -> (Rules, Policy, Option<Recovery>) {
     let mut run = run_options(options);
     let sender = changes(options).sender.unwrap_or(Sender::Client);
-    let rules = rules(options, engine, run.set_up, options::resolve(&run, sender, engine).lease);
+    let policy = |run: &_| options::resolve(run, sender, &*engine.store, engine.transactions.is_some());
+    let rules = rules(options, engine, run.set_up, policy(&run).lease);
     run.recover = options.recover.iter().map(|recover| (recover.0)(rules.clone())).reduce(Recovery::and);
-    (rules, options::resolve(&run, sender, engine), run.recover)
+    (rules, policy(&run), run.recover)
 }
 
 /// Returns the run options of the user and the preset, except for the recovery.
@@ -82,7 +83,6 @@ fn rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Duration) -> 
         require_key: options.require_key || preset.require_key,
         guard_keyless: options.guard_keyless,
         scope: by_rank.iter().find_map(|said| said.scope.clone()),
-        needs_scope: is_recommended,
         fingerprint,
         is_encrypted,
         request_limit: options.request_limit.or(preset.request_limit).unwrap_or(REQUEST_LIMIT),
@@ -91,7 +91,7 @@ fn rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Duration) -> 
         stream_grace_period: options.stream_grace_period.unwrap_or(Duration::from_secs(10 * 60)),
         outcome: own.outcome.clone().or(earlier.outcome.clone().filter(|_| !preset.drops_outcome)),
         is_resumable: set_up >= SetUp::Resumable,
-        resumes_after_failure: is_recommended,
+        is_recommended,
         allows_corrections: is_recommended && !preset.forbids_corrections,
         profile: options.profile.unwrap_or(Profile::Default),
         rejection_response: options.rejection_response.clone(),

@@ -35,7 +35,6 @@ pub(crate) struct Rules {
     pub(crate) require_key: bool,
     pub(crate) guard_keyless: bool,
     pub(crate) scope: Option<ScopeSource>,
-    pub(crate) needs_scope: bool,
     pub(crate) fingerprint: Fingerprinter,
     /// Whether the store encrypts new records, so their fingerprints are keyed.
     pub(crate) is_encrypted: bool,
@@ -47,8 +46,7 @@ pub(crate) struct Rules {
     pub(crate) outcome: Option<Function<OutcomeOf>>,
     /// Whether every side effect is in a step or a commit, so the outcome of an error depends on those alone.
     pub(crate) is_resumable: bool,
-    /// Whether a 5xx or 408 interrupts the run once any attempt has started a step, a commit or its transaction.
-    pub(crate) resumes_after_failure: bool,
+    pub(crate) is_recommended: bool,
     /// Whether an extractor's rejection releases the key if this run has not started a step, a commit or its
     /// transaction.
     pub(crate) allows_corrections: bool,

@@ -3,14 +3,9 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::{
-    layer::config::{
-        options::Options,
-        resolve::{resolve, run_options},
-        rules::Rules,
-        warnings::Warnings,
-    },
+    layer::config::{options::Options, resolve::resolve, rules::Rules, warnings::Warnings},
     observe,
-    run::{Engine, EngineHandle},
+    run::EngineHandle,
     store::{Store, TransactionalStore},
 };
 
@@ -31,12 +26,12 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(store: Arc<dyn Store>, transactions: Option<Arc<dyn TransactionalStore>>) -> Arc<Self> {
         let options = Options::default();
-        let engine = EngineHandle::new(Engine::new(store, transactions));
+        let engine = crate::options::engine(store, transactions);
         let (rules, policy, recovery) = resolve(&options, &engine);
         Arc::new(Self {
             options,
             rules,
-            engine: engine.with_policy(policy, recovery, false),
+            engine: engine.with_policy(policy, recovery),
             warnings: Arc::default(),
             has_met_outer: OnceLock::new(),
             #[cfg(feature = "actix-web")]
@@ -54,14 +49,14 @@ impl Shared {
         self.has_met_outer.take();
         let (rules, policy, recovery) = resolve(&self.options, &self.engine);
         self.rules = rules;
-        self.engine = self.engine.with_policy(policy, recovery, run_options(&self.options).needs_scan());
+        self.engine = self.engine.with_policy(policy, recovery);
     }
 
     /// Checks the rules, which are final now, and starts the background tasks.
     #[track_caller]
     pub(crate) fn apply(&self) {
         assert!(
-            self.rules.scope.is_some() || !self.rules.needs_scope,
+            self.rules.scope.is_some() || !self.rules.is_recommended,
             "an `IdempotencyLayer` that is `recommended` or `resumable` needs a scope to keep callers' keys separate. \
              Set one with `scope_from` (axum), `actix_scope_from`, `scope_async`, `scope` or, for a `form`, \
              `scope_cookie`; if all callers share their keys, use `.scope(|_| Some(\"everyone\".into()))`"
@@ -80,7 +75,7 @@ impl Shared {
 
         assert!(
             !matches!(
-                (&self.rules.scope, self.rules.needs_scope),
+                (&self.rules.scope, self.rules.is_recommended),
                 (Some(ActixExtractor(_)), _) | (Some(ActixRequest(_)), true)
             ),
             "this layer's scope function works only in actix-web, so the layer would reject every request here. Use \

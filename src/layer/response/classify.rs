@@ -124,7 +124,7 @@ impl Rules {
         match Outcome::of_status(status) {
             _ if is_untouched_error && (self.allows_corrections || is_failure(status)) => Outcome::NothingDone,
             _ if self.is_resumable && is_failure(status) => Outcome::Interrupted,
-            _ if self.resumes_after_failure && is_failure(status) && progress.in_any_run => Outcome::Interrupted,
+            _ if self.is_recommended && is_failure(status) && progress.in_any_run => Outcome::Interrupted,
             // Storing the error would keep every retry from finishing the work.
             _ if is_failure(status) && progress.follows_step => Outcome::Interrupted,
             // Releasing the key would forget the steps.

@@ -238,13 +238,13 @@ mod tests {
         key::{IdempotencyKey, Scope},
         run::{
             rules::final_write::WorkReport,
-            state::{context::LeaseState, engine::Engine, facts::Noticed},
+            state::{context::LeaseState, facts::Noticed},
         },
         store::Claim,
     };
 
     fn run() -> Arc<RunContext> {
-        let engine = Arc::new(Engine::new(Arc::new(crate::MemoryStore::new()), None));
+        let engine = Arc::clone(&crate::options::engine(Arc::new(crate::MemoryStore::new()), None).engine);
         let id = RecordId::new(Scope::new(""), IdempotencyKey::new("k").unwrap());
         let claim = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), engine.lease);
         Arc::new(RunContext::new(&engine, id, claim, 1, Some(Instant::now())))
