@@ -2,7 +2,8 @@
 //!
 //! A database store passes its writes to a [`Batcher`], and implements [`Backend`], which sends a batch. A claim goes
 //! through `Batcher::claim`, `Lane::call`, [`send`] and the store's `Backend::send`. For PostgreSQL and MySQL, that
-//! implementation is in `sql/server/store.rs`.
+//! implementation is in `sql/server/store.rs`. If one call makes a batch fail, each call is sent again separately, so
+//! batching changes no outcome.
 
 use std::{future::Future, slice, sync::Arc, time::Duration};
 

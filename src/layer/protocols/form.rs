@@ -1,7 +1,8 @@
 //! The stamp: an internal header on a form's stored response, used to handle resubmissions.
 //!
 //! No client receives the stamp. It records when the response was created, the browser's cookies before the response
-//! changed them, and the form's action: its method and path.
+//! changed them, and the form's action: its method and path. It is stored data, and `StoredResponse::to_response` keeps
+//! it, because a store wrapper may encode its result again.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 

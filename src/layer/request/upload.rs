@@ -1,4 +1,7 @@
 //! Buffers the body of a request, or discards it if the request is rejected.
+//!
+//! A body is not compared with its declared length, because an outer layer may change it, and many uploads have none.
+//! So the manifest requires versions of hyper and actix-web that report a broken body as an error.
 
 use std::{mem, pin::Pin, time::Duration};
 

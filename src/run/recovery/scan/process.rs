@@ -1,6 +1,7 @@
 //! What the recovery scans of this process know about each other.
 //!
-//! Two layers can reach one database through different store objects, so this knowledge is global.
+//! Two layers can reach one database through different store objects, so this knowledge is global. Each scan reads
+//! the whole store, and would otherwise report a key as stuck while another scan is about to recover it.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
