@@ -1,11 +1,11 @@
 //! The default that each setter documents matches the code.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use support::read;
-use tower_idempotency::{Fingerprinter, IdempotencyLayer, KeySyntax, MemoryStore, OnAbandoned, OnOutage, Profile};
+use tower_idempotency::{Fingerprinter, KeySyntax, MemoryStore, OnAbandoned, OnOutage, Profile};
 
-type Layer = IdempotencyLayer<MemoryStore>;
+use crate::recommended::observed::{Layer, observe};
 
 const FINGERPRINT: &str =
     "the method, path, query, Content-Type and body, and also the credentials and the tenant if no scope is set";
@@ -90,6 +90,8 @@ fn set(layer: Layer, option: &str, value: &str) -> Option<Layer> {
         ("key_headers", _) => layer.key_headers(headers()),
         ("request_limit", _) => layer.request_limit(bytes()),
         ("response_limit", _) => layer.response_limit(bytes()),
+        ("max_steps", _) => layer.max_steps(value.parse().unwrap()),
+        ("max_waiters", _) => layer.max_waiters(value.parse().unwrap()),
         ("lease", _) => layer.lease(time()),
         ("retention", _) => layer.retention(time()),
         ("recover_after", _) => layer.recover_after(time()),
@@ -122,51 +124,73 @@ fn every_option_states_its_default() {
     assert_eq!(Vec::from_iter(BTreeMap::from_iter(DEFAULTS.iter().copied()).into_keys()), options);
 }
 
-#[test]
-fn every_documented_default_is_the_real_one() {
-    let (layer, setters) = (Layer::new(MemoryStore::new()), setters());
-    let (defaults, recommended) = (format!("{layer:?}"), format!("{:?}", layer.clone().recommended()));
+#[tokio::test(start_paused = true)]
+async fn every_documented_default_is_the_real_one() {
+    let (layer, setters) = (Layer::new(Arc::new(MemoryStore::new())), setters());
+    let defaults = format!("{layer:?}");
+    let (observed, recommended) = (observe(false, |layer| layer).await, observe(false, Layer::recommended).await);
     assert_ne!(format!("{:?}", layer.clone().lease(Duration::from_secs(7))), defaults, "`Debug` shows the options");
     for &(option, value) in DEFAULTS {
         assert!(states(&setters[option], value), "the setter of {option} does not state {value}");
+        if let (Some(seconds), Ok(time)) = (observed.get(option), humantime::parse_duration(value)) {
+            assert_eq!(*seconds, time.as_secs().to_string(), "{option}");
+        }
         if let Some(explicit) = set(layer.clone(), option, value) {
             let explicit = format!("{explicit:?}");
             assert_eq!(explicit, defaults, "the default of {option} is not {value}");
             continue;
         }
         let field = match (option, value) {
-            ("max_steps" | "max_waiters", number) => &format!("{number},"),
             ("never_replay", "Set-Cookie") => r#"["set-cookie"]"#,
-            ("on_abandoned", "not set") if defaults.contains(" at_most_once: true") => continue,
+            ("on_abandoned", "not set") if observed["reruns"] == "false" => continue,
             (_, "no preset") if defaults.contains(" preset: None") => continue,
             // These setters share a field.
             (_, "no scope" | "all requests share one scope") if defaults.contains(" scope: None") => continue,
-            ("recover", "none") if defaults.contains(" recovered: []") => continue,
+            ("recover", "none") if recommended["scans unused"] == "false" => continue,
+            ("wait", "no wait") if observed["wait"] == "0" => continue,
+            ("run_timeout", "no limit") if observed["run_timeout"] == "never" => continue,
+            ("max_runs", "no limit") if runs_at_once(2000).await == 2000 => continue,
             // This layer's store is not encrypted.
             (_, "off" | "a request without a key passes through unguarded") => "false",
-            (_, "none" | "no limit" | "no wait") | ("outcome", "Outcome::of") => "None",
+            ("key_source", "none") | ("outcome", "Outcome::of") => "None",
             ("rejection_response", "problem documents") => "None",
-            ("without_purge", "not set") if defaults.contains(" purges: true") => continue,
-            ("without_search", "not set") if recommended.contains(" searches: true") => continue,
+            ("without_purge", "not set") if observed["purges"] == "true" => continue,
+            ("without_search", "not set") if recommended["scans"] == "true" => continue,
             _ => panic!("`set` cannot check that the default of {option} is {value}"),
         };
         assert!(defaults.contains(&format!(" {option}: {field}")), "the default of {option} is not {value}");
     }
 }
 
-#[test]
-fn every_default_that_a_mode_changes_is_documented_as_it_is() {
-    let setters = setters();
-    let layer = Layer::new(MemoryStore::new());
-    let short = layer.clone().lease(Duration::from_secs(3));
-    for (option, documented, layer, field) in [
-        ("lease", "or 180 s where", layer.clone().on_abandoned(OnAbandoned::Rerun), "180s"),
-        ("response_time", "or the lease", short.clone(), "3s"),
-        ("wait", "the default is 25 s.", short.clone().recommended(), "Some(25s)"),
-        ("wait", "it is then the lease plus 5 s", short.resumable(), "Some(8s)"),
-        ("run_timeout", "or 30 minutes with resumable", layer.resumable(), "Some(1800s)"),
-    ] {
-        assert!(setters[option].contains(documented), "the setter of {option} does not state {documented}");
-        assert!(format!("{layer:?}").contains(&format!(" {option}: {field}")), "{option} is not {field}");
+/// Starts jobs that never end under a new layer's limits, and returns how many of them are running.
+async fn runs_at_once(jobs: usize) -> usize {
+    let (once, runs) =
+        (tower_idempotency::Once::from(Layer::new(Arc::new(MemoryStore::new()))), support::sockets::Runs::default());
+    for job in 0..jobs {
+        let runs = runs.clone();
+        tokio::spawn(once.key_from("jobs", job).run(async move |_| {
+            runs.count();
+            std::future::pending::<Result<(), ()>>().await
+        }));
     }
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    runs.total()
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_default_that_a_mode_changes_is_documented_as_it_is() {
+    const SHORT: Duration = Duration::from_secs(3);
+    let setters = setters();
+    let table: [(_, _, fn(Layer) -> Layer, _); 4] = [
+        ("lease", "or 180 s where", |layer| layer.on_abandoned(OnAbandoned::Rerun), "180"),
+        ("wait", "the default is 25 s.", |layer| layer.lease(SHORT).recommended(), "25"),
+        ("wait", "it is then the lease plus 5 s", |layer| layer.lease(SHORT).resumable(), "8"),
+        ("run_timeout", "or 30 minutes with resumable", Layer::resumable, "1800"),
+    ];
+    for (option, documented, options, seconds) in table {
+        assert!(setters[option].contains(documented), "the setter of {option} does not state {documented}");
+        assert_eq!(observe(false, options).await[option], seconds, "{option}");
+    }
+    assert!(setters["response_time"].contains("or the lease"));
+    assert!(format!("{:?}", Layer::new(Arc::new(MemoryStore::new())).lease(SHORT)).contains(" response_time: 3s"));
 }

@@ -1,13 +1,17 @@
-//! The rules that each configuration and preset sets, and the order of the setters. `Debug` prints a layer's rules.
+//! The rules that each configuration and preset sets, and the order of the setters.
+//!
+//! `Debug` prints a layer's HTTP rules. The settings of its runs are observed.
 
 use std::collections::BTreeMap;
 
 use http::{HeaderName, Method, Response, header};
 use tower_idempotency::{Fingerprinter, KeySource, KeySyntax, OnAbandoned, OnOutage, Once, Profile};
 
-use super::app::*;
+use super::{
+    app::*,
+    observed::{Layer, observe, observe_once},
+};
 
-type Layer = IdempotencyLayer<MemoryStore>;
 type Setter = (&'static str, fn(Layer) -> Layer);
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -19,7 +23,7 @@ const RECOVER: Setter = ("recover", |layer| layer.recover("orders", async |_| Ok
 const WITHOUT_PURGE: Setter = ("without_purge", Layer::without_purge);
 const WITHOUT_SEARCH: Setter = ("without_search", Layer::without_search);
 const WEBHOOK: Setter = ("webhook", |layer| layer.webhook("bank", KeySource::json("/id"), |_, _| true));
-const AGENTIC_COMMERCE: Setter = ("agentic_commerce", |layer| layer.agentic_commerce(|_| None));
+const AGENTIC_COMMERCE: Setter = ("agentic_commerce", |layer| layer.agentic_commerce(|_| Some("agent".into())));
 const GRPC: Setter = ("grpc", Layer::grpc);
 const FORM: Setter = ("form", |layer| layer.form("key"));
 
@@ -77,11 +81,15 @@ const PRESETS: [(Setter, &[Setter]); 5] = [
     (FORM, &[KEY, NEVER_REPLAY]),
 ];
 
-/// Returns the rules by name after these setters, with their values on one line.
+fn apply(layer: Layer, setters: &[Setter]) -> Layer {
+    setters.iter().fold(layer, |layer, (_, set)| set(layer))
+}
+
+/// Returns the HTTP rules by name after these setters, with their values on one line.
 fn rules(setters: &[Setter]) -> BTreeMap<String, String> {
-    let layer = setters.iter().fold(Layer::new(MemoryStore::new()), |layer, (_, set)| set(layer));
+    let layer = apply(Layer::new(Arc::new(MemoryStore::new())), setters);
     let (text, mut rules, mut depth) = (format!("{layer:#?}"), Vec::<(String, String)>::new(), 8);
-    for line in text.lines().skip_while(|line| !line.starts_with("    policy:")) {
+    for line in text.lines().skip_while(|line| !line.starts_with("    rules:")) {
         let (indent, line) = (line.len() - line.trim_start().len(), line.trim_start());
         depth = if line.starts_with("protocol:") { 12 } else { depth.min(indent).max(8) };
         match line.split_once(": ") {
@@ -93,16 +101,21 @@ fn rules(setters: &[Setter]) -> BTreeMap<String, String> {
     rules.into_iter().map(|(name, value)| (name, value.replace(",)", ")").replace(",]", "]"))).collect()
 }
 
-#[test]
-fn each_set_up_and_preset_changes_these_rules_and_no_other() {
-    let recommended = "wait: Some(25s); expects_durable_store: true; keeps_half_done: true; searches: true; \
-        needs_scope: true; resumes_after_failure: true; allows_corrections: true";
-    let resumable = "is_resumable: true; mode: Resumable; enforces_shape: true; run_timeout: Some(1800s); \
-        lease: 20s; stream_patience: 20s; at_most_once: false; plain_mark: Obeys";
-    let recover = "recovered: [Kind; keeps_half_done: true; searches: true; searches_unused: true";
-    let at_least_once = "at_most_once: false; plain_mark: Ignores; lease: 180s";
+/// Returns the HTTP rules, and what the layer is observed to do.
+async fn behaviour(setters: &[Setter]) -> BTreeMap<String, String> {
+    let observed = observe(names(setters).contains(&FORM.0), |layer| apply(layer, setters)).await;
+    observed.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(rules(setters)).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_set_up_and_preset_changes_these_rules_and_no_other() {
+    let recommended = "wait: 25; abandoned keys expire: false; scans: true; is_recommended: true; \
+        allows_corrections: true";
+    let resumable = "is_resumable: true; run_timeout: 1800; lease: 20; stream_patience: 20s; reruns: true";
+    let recover = "abandoned keys expire: false; scans: true; scans unused: true";
+    let at_least_once = "reruns: true; lease: 180";
     let webhook = "methods: [POST,PUT,PATCH,DELETE]; key_source: Json(; scope: Head(; fingerprint: Nothing; \
-        retention: 3024000s; wait: Some(10s); deliveries: Some(; final_statuses: Only2xx; \
+        retention: 3024000; wait: 10; deliveries: Some(; final_statuses: Only2xx; \
         rejection_format: ProblemOrSuccess";
     let agentic_commerce = "methods: [POST]; key_headers: [\"idempotency-key\"]; key_source: Header(; scope: Head(; \
         fingerprint: MeaningOfBody; require_key: true; scope_has_path: true; echoes_key: true; needs_json: true; \
@@ -115,10 +128,10 @@ fn each_set_up_and_preset_changes_these_rules_and_no_other() {
         (&[WITHOUT_PURGE, WITHOUT_SEARCH], &["purges: false"]),
         (&[RECOMMENDED], &[recommended]),
         (&[RECOMMENDED, WITHOUT_PURGE], &[recommended, "purges: false"]),
-        (&[RECOMMENDED, WITHOUT_SEARCH], &[recommended, "searches: false"]),
+        (&[RECOMMENDED, WITHOUT_SEARCH], &[recommended, "scans: false"]),
         (&[RESUMABLE], &[recommended, resumable]),
         (&[RECOVER], &[recover]),
-        (&[RECOVER, WITHOUT_SEARCH], &[recover, "searches: false; searches_unused: false"]),
+        (&[RECOVER, WITHOUT_SEARCH], &[recover, "scans: false; scans unused: false"]),
         (&[WEBHOOK], &[webhook, at_least_once]),
         (&[WEBHOOK, RECOMMENDED], &[recommended, webhook, at_least_once, "allows_corrections: false"]),
         (&[AGENTIC_COMMERCE], &[agentic_commerce, at_least_once]),
@@ -130,13 +143,18 @@ fn each_set_up_and_preset_changes_these_rules_and_no_other() {
         (&[GRPC, RECOMMENDED], &[recommended, grpc]),
         (&[FORM], &[recommended, form]),
     ];
-    let defaults = rules(&[]);
+    let defaults = behaviour(&[]).await;
     for (setters, row) in table {
         let entries = row.iter().flat_map(|part| part.split("; "));
         let mut expected = BTreeMap::from_iter(entries.map(|entry| entry.split_once(": ").unwrap()));
-        for (name, value) in rules(setters) {
+        for (name, value) in behaviour(setters).await {
             let part = expected.remove(name.as_str()).unwrap_or(&defaults[&name]);
-            assert!(value.contains(part), "{:?}: {name} is {value}, not {part}", names(setters));
+            let is_number = value.parse::<u64>().is_ok();
+            assert!(
+                if is_number { value == part } else { value.contains(part) },
+                "{:?}: {name} is {value}, not {part}",
+                names(setters)
+            );
         }
         assert!(expected.is_empty(), "there are no such rules: {expected:?}");
     }
@@ -154,12 +172,13 @@ fn the_order_of_the_setters_changes_nothing_unless_a_preset_replaces_an_option()
         // The other order: the replaced options, the preset, and then the rest.
         let mut sorted = setters.clone();
         sorted.sort_by_key(|(name, _)| (!is_replaced(name), *name != preset.0, *name));
-        assert_eq!(rules(&setters), rules(&sorted), "seed {seed}: {:?}", names(&setters));
+        let [one, other] = [&setters, &sorted].map(|it| apply(Layer::new(Arc::new(MemoryStore::new())), it));
+        assert_eq!(format!("{one:?}"), format!("{other:?}"), "seed {seed}: {:?}", names(&setters));
     }
 }
 
-#[test]
-fn a_preset_replaces_an_earlier_option_but_not_a_later_one() {
+#[tokio::test(start_paused = true)]
+async fn a_preset_replaces_an_earlier_option_but_not_a_later_one() {
     for (preset, replaced) in PRESETS {
         for &setter in replaced {
             let rule = match setter.0 {
@@ -167,29 +186,29 @@ fn a_preset_replaces_an_earlier_option_but_not_a_later_one() {
                 "key_headers" => "key_source",
                 name => name,
             };
-            let [alone, before, after] = [&[setter][..], &[setter, preset], &[preset, setter]].map(rules);
+            let read = async |setters: &[Setter]| match rule {
+                "retention" => behaviour(setters).await,
+                _ => rules(setters),
+            };
+            let [alone, before, after] =
+                [read(&[setter]).await, read(&[setter, preset]).await, read(&[preset, setter]).await];
             // A form only takes its cookies off the list.
-            let replacement = if rule == "never_replay" { "[\"etag\"]," } else { &rules(&[preset])[rule] };
+            let replacement = if rule == "never_replay" { "[\"etag\"]," } else { &read(&[preset]).await[rule] };
             assert_eq!([&before[rule], &after[rule]], [replacement, &alone[rule]], "{} and {rule}", preset.0);
         }
     }
 }
 
-#[test]
-fn a_once_has_the_rules_of_a_layer_with_the_same_options_and_reruns() {
-    let policy = |text: String| {
-        let policy = text.split_once("policy: ").unwrap().1.split_once(" }").unwrap().0;
-        // Only a layer is applied, so only a `Once` has to search without that.
-        let policy = policy.replace("searches_unused: true", "searches_unused: false");
-        policy.replace("waits_for_lease: true", "waits_for_lease: false")
-    };
-    let layer = Layer::new(MemoryStore::new()).lease(SECOND).recommended().without_purge().retention(2 * SECOND);
-    let layer = layer.on_abandoned(OnAbandoned::Rerun);
-    let once = Once::new(MemoryStore::new()).retention(2 * SECOND).without_purge().recommended().lease(SECOND);
-    assert_eq!(policy(format!("{once:?}")), policy(format!("{layer:?}")));
-
-    let layer = WEBHOOK.1(layer);
-    assert_eq!(policy(format!("{:?}", Once::from(layer.clone()))), policy(format!("{layer:?}")));
+#[tokio::test(start_paused = true)]
+async fn a_once_has_the_rules_of_a_layer_with_the_same_options_and_reruns() {
+    let options = |layer: Layer| layer.lease(SECOND).recommended().without_purge().retention(2 * SECOND);
+    let once = |store| Once::new(store).retention(2 * SECOND).without_purge().recommended().lease(SECOND);
+    let layer = observe(false, |layer| options(layer).on_abandoned(OnAbandoned::Rerun)).await;
+    let webhook = observe(false, |layer| WEBHOOK.1(options(layer))).await;
+    let converted = observe_once(|store| WEBHOOK.1(options(Layer::new(store))).into()).await;
+    for (once, layer) in [(observe_once(once).await, layer), (converted, webhook)] {
+        assert!(once.len() == 5 && once.iter().all(|(name, value)| layer[name] == *value), "{once:?}, {layer:?}");
+    }
 }
 
 fn names(setters: &[Setter]) -> Vec<&'static str> {
