@@ -18,8 +18,6 @@ use std::{ops::Range, time::Duration};
 
 use super::{Lease, Phase, Summary};
 
-const YEAR: u64 = 365 * 24 * 60 * 60;
-
 const LOWEST_MARKER: Duration = years(50);
 const UNTIL_FINISHED: Duration = years(100);
 const LONG_RETENTION: Duration = years(150);
@@ -164,7 +162,8 @@ pub(super) fn from_redis(stored: Duration, left: Duration) -> Duration {
 }
 
 /// Returns the time until a record without work expires, or until the recovery scan deletes it.
-pub(crate) fn expiry_without_work(summary: &Summary) -> Duration {
+#[must_use]
+pub fn expiry_without_work(summary: &Summary) -> Duration {
     match (summary.phase, Kept::of(summary).without_work()) {
         (Phase::Abandoned { since }, Some(kept)) => kept.saturating_sub(since),
         _ => summary.expires_in,
@@ -173,10 +172,11 @@ pub(crate) fn expiry_without_work(summary: &Summary) -> Duration {
 
 /// Returns how long an abandoned record is kept after its lease if it has no work. That is at least its layer's
 /// retention. Returns `None` if the record does not show such a time.
-pub(crate) fn recorded_retention(summary: &Summary) -> Option<Duration> {
+#[must_use]
+pub fn recorded_retention(summary: &Summary) -> Option<Duration> {
     if let Kept::For(time) | Kept::WithoutWork(time) = Kept::of(summary) { Some(time) } else { None }
 }
 
 const fn years(count: u64) -> Duration {
-    Duration::from_secs(count * YEAR)
+    Duration::from_secs(count * 365 * 24 * 60 * 60)
 }
