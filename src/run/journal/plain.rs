@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn no_error_is_final_over_a_step_that_the_attempt_has_not_seen() {
         for step in all().filter(|step| step.visit <= Visit::Covered) {
-            for role in [Role::Handler, Role::Compensator] {
+            for role in [Role::Handler, Role::Recover { age: std::time::Duration::ZERO }] {
                 let restriction = restriction(&step, role, Excuses::default());
                 assert_eq!(
                     restriction >= Restriction::Errors,
@@ -165,7 +165,7 @@ mod tests {
     fn nothing_excuses_an_unfinished_step_except_skipping_it() {
         let excuses = Excuses { has_met_item: true, has_met_later: true, ignores_steps: true, has_own_step: true };
         for step in all().filter(|step| !step.stored.is_finished() && step.stored.may_have_taken_effect()) {
-            for role in [Role::Handler, Role::Compensator] {
+            for role in [Role::Handler, Role::Recover { age: std::time::Duration::ZERO }] {
                 assert_eq!(
                     restriction(&step, role, excuses) == Restriction::None,
                     step.visit >= Visit::Skipped,
