@@ -2,7 +2,7 @@
 
 use std::{any::Any, iter};
 
-use support::{postgres::Standby, redis_server};
+use support::postgres::Standby;
 use tower_idempotency::{IdempotencyKey, RedisStore, store::RecordId};
 
 use super::*;
