@@ -29,12 +29,21 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // Only for handlers whose every side effect is in a `step` or a `commit`. A retry would repeat any other write.
     let app = Router::new().route("/v1/charges", post(create_charge).route_layer(idempotency.clone()));
 
-    let stop = stop_signal()?;
+    let signal = stop_signal()?;
     let listener = TcpListener::bind(env::args().nth(1).as_deref().unwrap_or("127.0.0.1:3000")).await?;
     println!("listening on http://{}", listener.local_addr()?);
-    axum::serve(listener, app).with_graceful_shutdown(stop).await?;
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let stopped = async { _ = stopped.await };
+    let server = axum::serve(listener, app).with_graceful_shutdown(stopped);
+    // Without a limit, axum waits forever for a client that stalls, as `docs/production.md` explains.
+    let limit = async {
+        signal.await;
+        drop(stop);
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    };
+    tokio::select! { result = server => result?, () = limit => {} }
 
-    // All connections are closed now. Handlers whose clients disconnected may still be running.
+    // Handlers whose clients disconnected may still be running.
     match idempotency.drain(Duration::from_secs(10)).await {
         0 => Ok(()),
         left => Err(format!("{left} runs or store writes are unfinished").into()),

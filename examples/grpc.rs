@@ -80,7 +80,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     call(address).await?;
 
     drop(stop);
-    server.await??;
+    // Without a limit, tonic waits forever for a client that stalls, as `docs/production.md` explains for axum.
+    if let Ok(served) = tokio::time::timeout(Duration::from_secs(10), server).await {
+        served??;
+    }
     match layer.drain(Duration::from_secs(10)).await {
         0 => Ok(()),
         left => Err(format!("{left} runs or store writes are unfinished").into()),

@@ -9,7 +9,11 @@ mod tonic_interceptor;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use support::prelude::*;
-use tokio::{net::TcpListener, sync::oneshot};
+use tokio::{
+    io::AsyncReadExt,
+    net::{TcpListener, TcpStream},
+    sync::oneshot,
+};
 
 use self::tonic_interceptor::Caller;
 
@@ -35,7 +39,7 @@ async fn the_printed_server_runs_a_call_once_and_stops_gracefully() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let uri = format!("http://{}{CHARGE}", listener.local_addr().unwrap());
     let (stop, stopped) = oneshot::channel::<()>();
-    let server = printed::serve(routes, authenticate, MemoryStore::new(), listener.into(), stopped.map(drop));
+    let server = printed::serve(routes, authenticate, MemoryStore::new(), listener.into(), async || _ = stopped.await);
 
     let client = async {
         for is_replay in [false, true] {
@@ -48,4 +52,21 @@ async fn the_printed_server_runs_a_call_once_and_stops_gracefully() {
     let (served, ()) = tokio::join!(server, client);
     served.unwrap();
     assert_eq!(runs.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
+async fn the_printed_server_waits_30_s_for_a_client_that_stalls() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut stalled = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let mut signalled = Instant::now();
+    let shutdown_signal = async || {
+        // The server has accepted the connection once it sends its settings.
+        stalled.read_u8().await.unwrap();
+        tokio::time::pause();
+        signalled = Instant::now();
+    };
+    let routes = Router::new().into();
+    let server = printed::serve(routes, authenticate, MemoryStore::new(), listener.into(), shutdown_signal);
+    timeout(PATIENCE, server).await.expect("the server stops").unwrap();
+    assert_eq!(signalled.elapsed().as_secs(), 30);
 }

@@ -1,31 +1,24 @@
-use std::time::Duration;
-
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Form, Router, extract::State, http::StatusCode};
 use sqlx::PgPool;
-use tower_idempotency::{EncryptedStore, EncryptionKeys, PostgresStore};
+use tower_idempotency::{EncryptedStore, EncryptionKeys};
+use tower_idempotency::{IdempotencyLayer, PostgresStore};
 use tower_sessions::{MemoryStore, SessionManagerLayer};
 
 use super::forms::{form_layer, guard, hidden_field, unavailable};
 
-/// `stop` completes on a shutdown signal.
-pub async fn run(
+pub async fn build(
     pool: PgPool,
     keys: EncryptionKeys,
-    listener: tokio::net::TcpListener,
-    stop: impl Future<Output = ()> + Send + 'static,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<(Router, IdempotencyLayer<EncryptedStore<PostgresStore>>)> {
     let store = PostgresStore::new(pool.clone());
     store.migrate().await?; // Creates the store's table.
     let layer = form_layer(EncryptedStore::new(store, keys));
     let sessions = SessionManagerLayer::new(MemoryStore::default()); // Use your own.
     let routes = Router::new().route("/", get(show)).route("/comments", post(save));
     let app = guard(routes.with_state(pool), layer.clone(), sessions);
-    axum::serve(listener, app).with_graceful_shutdown(stop).await?;
-    let left = layer.drain(Duration::from_secs(20)).await;
-    anyhow::ensure!(left == 0, "{left} runs or store writes are unfinished");
-    Ok(())
+    Ok((app, layer))
 }
 
 async fn show() -> Html<String> {
