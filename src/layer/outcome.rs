@@ -42,6 +42,9 @@ pub enum Outcome {
     /// [step](crate::Attempt::step) has finished or an earlier run was interrupted, the layer treats this run as
     /// interrupted instead.
     ///
+    /// If your handler forwards another service's 409 `in-flight` before it has written anything, add this outcome.
+    /// Otherwise that 409 is stored, and every retry gets it even after the other service has finished.
+    ///
     /// A [resumable](crate::IdempotencyLayer::resumable) layer decides by the steps and commits alone, and assumes that
     /// a step may have had a side effect as soon as it has started. If a step failed before it sent anything, call
     /// [`retract_step`](crate::Attempt::retract_step).
