@@ -190,7 +190,15 @@ impl Subject {
             Write::Claim { replaces, lease } => {
                 let mut claim = claim(lease);
                 claim.replaces = replaces;
-                return Ok(match store.claim(id, &claim).await? {
+                let mut claimed = store.claim(id, &claim).await?;
+                // MySQL reads its clock before the row, so a lease that a concurrent write has just ended can have a
+                // moment left. Each real lease here lasts for days, and the engine would claim again too.
+                if let Claimed::Existing(store::Record { state: store::State::InFlight { lease_left }, .. }) = claimed
+                    && lease_left < Duration::from_secs(60)
+                {
+                    claimed = store.claim(id, &claim).await?;
+                }
+                return Ok(match claimed {
                     Claimed::Acquired { attempt } => Reply::Acquired { attempt },
                     Claimed::Existing(existing) => Reply::Existing(self.record(existing)),
                 });
