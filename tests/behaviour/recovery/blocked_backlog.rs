@@ -48,8 +48,12 @@ async fn block(store: &Arc<MemoryStore>, options: Options) -> Token {
 }
 
 fn slow(store: &Arc<MemoryStore>) -> Arc<Faulty<Arc<MemoryStore>>> {
+    with_lookups_of(LOOKUP, store)
+}
+
+fn with_lookups_of(time: Duration, store: &Arc<MemoryStore>) -> Arc<Faulty<Arc<MemoryStore>>> {
     let slow = Arc::new(Faulty::new(Arc::clone(store)));
-    slow.fail_all(Operation::Lookup, Fault::DelayBefore(LOOKUP));
+    slow.fail_all(Operation::Lookup, Fault::DelayBefore(time));
     slow
 }
 
@@ -118,23 +122,27 @@ async fn neither_harmless_nor_unreadable_records_keep_the_scan_from_reading_all_
     if passed_alone(&[]) {
         return;
     }
-    let (exporter, store) = (Exporter::start(), Arc::new(MemoryStore::new()));
-    block(&store, |layer| layer).await;
-    let serving = refunding(recommended(Arc::clone(&store)).without_search(), "payments").0;
-    for key in ["down-1", "down-2", "down-3"] {
-        assert_eq!(pay(&serving, key).await.0, 504);
+    let exporter = Exporter::start();
+    for (lookup, deadline) in [(Duration::from_millis(1), 2 * MINUTE), (LOOKUP, HOUR)] {
+        let store = Arc::new(MemoryStore::new());
+        block(&store, |layer| layer).await;
+        let serving = refunding(recommended(Arc::clone(&store)).without_search(), "payments").0;
+        for key in ["down-1", "down-2", "down-3"] {
+            assert_eq!(pay(&serving, key).await.0, 504);
+        }
+        // A retry may run these keys, so the scan has no reason to remember them.
+        let (fingerprint, lease) =
+            (support::calls::claim().fingerprint, Lease { term: Duration::ZERO, unsettled: DAY });
+        for key in 0..1000 {
+            let claim = Claim::new(Token::random(), fingerprint, lease);
+            let _: Claimed = store.claim(&id(&format!("harmless-{key}")), &claim).await.unwrap();
+        }
+        let mut paged = Paged::new(with_lookups_of(lookup, &store), 1000);
+        paged.is_unavailable = |key| key.starts_with("down");
+        let _service = recommended(paged).recover_after(5 * MINUTE).layer(());
+        sleep(deadline).await;
+        assert_eq!(exporter.value(BLOCKED), KEYS as u64);
     }
-    // A retry may run these keys, so the scan has no reason to remember them.
-    let (fingerprint, lease) = (support::calls::claim().fingerprint, Lease { term: Duration::ZERO, unsettled: DAY });
-    for key in 0..1000 {
-        let claim = Claim::new(Token::random(), fingerprint, lease);
-        let _: Claimed = store.claim(&id(&format!("harmless-{key}")), &claim).await.unwrap();
-    }
-    let mut paged = Paged::new(slow(&store), 1000);
-    paged.is_unavailable = |key| key.starts_with("down");
-    let _service = recommended(paged).recover_after(5 * MINUTE).layer(());
-    sleep(HOUR).await;
-    assert_eq!(exporter.value(BLOCKED), KEYS as u64);
 }
 
 #[tokio::test(start_paused = true)]
