@@ -119,7 +119,8 @@ impl Journal {
         }
     }
 
-    /// Skips the finished or optional steps that precede this decision, because a `recover_from` function starts after the decision.
+    /// Skips the finished or optional steps that precede this decision, because a `recover_from` function starts after
+    /// the decision.
     pub(in crate::run) fn pass_steps_before(&mut self, decision: &str) {
         self.calls.start = self.steps.position(decision).unwrap_or_default();
         for index in 0..self.calls.start {
@@ -131,8 +132,8 @@ impl Journal {
         }
     }
 
-    /// Returns a step that an operator has retracted so that it runs again, but that a `recover_from` function has omitted because it
-    /// encloses or precedes the decision.
+    /// Returns a step that an operator has retracted so that it runs again, but that a `recover_from` function has
+    /// omitted because it encloses or precedes the decision.
     pub(in crate::run) fn retracted_before_decision(&self) -> Option<&StoredStep> {
         let is_omitted = |step: &Step| step.stored.is_requested() && step.visit != Visit::Skipped;
         let omitted = (0..self.calls.start).find(|at| is_omitted(&self.steps[*at]) && !self.is_passed(*at));

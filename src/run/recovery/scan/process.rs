@@ -18,7 +18,7 @@ static DUTIES: LazyLock<Mutex<HashMap<Duty, usize>>> = LazyLock::new(Mutex::defa
 pub(in crate::run) enum Duty {
     /// The records of the function with this name, in whichever store the scan reads. The scan may not have started.
     Function(Arc<str>),
-    /// The record with this token, which the scan has found and has the function for.
+    /// The record with this token, which the scan has found and has the function for. No other store has that token.
     Record(Token),
 }
 
