@@ -30,64 +30,15 @@ struct Accepted {
 /// A `feature` is a name that the generator passes to `Dice::allows`. It explains a difference only if the scenario has
 /// no such difference without that feature.
 #[derive(Debug)]
-#[allow(dead_code, reason = "few versions have each kind")]
 enum Change {
     /// `trigger` is a part of the event with which the feature takes effect. Both transcripts have to agree until then.
     /// If no retry follows, only the log or the costs show the change.
     Behaviour { feature: &'static str, trigger: &'static str },
-    /// The new build logs `code` when the feature takes effect. Both transcripts have to agree until that moment, and
-    /// differ in it.
-    Logged { feature: &'static str, code: &'static str },
-    /// Single events change, and nothing else. Each contains one of `shows` in the new build.
-    Events { feature: &'static str, shows: &'static [&'static str] },
-    /// The new build logs `code`, and apart from `Retry-After`, both transcripts agree for the first day.
-    NextDay { feature: &'static str, code: &'static str },
     /// The log gains this event code, in scenarios whose description has each of these parts.
     NewCode { code: &'static str, parts: &'static [&'static str] },
-    /// The same for a code that the log loses.
-    LostCode { code: &'static str, parts: &'static [&'static str] },
-    /// A feature makes a warning repeat, or no longer repeat, so the log gains or loses `warnings_left_out`.
-    Repeats { feature: &'static str },
-    /// A feature needs more store calls, or more records, in scenarios in which the new build logs `code`.
-    Cost { feature: &'static str, code: &'static str, aspect: Aspect },
 }
 
-const DEFAULT_POLICY: &str = "default policy";
-const BREAKS_OFF: &str = "run that breaks off";
-const LATE_LOOK: &str = "late look for a failed claim";
-
-const RETRY_AFTER: &str = "\"retry-after: 6\"";
-const PUSHBACK: &str = "\"grpc-retry-pushback-ms: 6000\"";
-const NESTED_KEY: &str = "in \"jobs\" is abandoned";
-const KEPT_FOR_SCAN: &str = "is abandoned after attempt 1, for 63072000 s, with [";
-
-const TIMEOUT_ENTRY: &str = "`outcome-unknown` has `Retry-After` for two minutes";
-const BLOCKED_ENTRY: &str = "is kept for at least seven days, as after a crash";
-const CLAIM_ENTRY: &str = "nine releases instead of four";
-const NESTED_ENTRY: &str = "no longer keeps a later result for a year";
-
 const ACCEPTED: &[Accepted] = &[
-    since_0_2_0(Change::Logged { feature: DEFAULT_POLICY, code: "step_in_plain_layer" }, "`step_in_plain_layer`"),
-    since_0_2_0(Change::Logged { feature: "stacked layers", code: "layers_stacked" }, "`layers_stacked`"),
-    since_0_2_0(Change::Events { feature: BREAKS_OFF, shows: &[RETRY_AFTER] }, TIMEOUT_ENTRY),
-    since_0_2_0(Change::Events { feature: BREAKS_OFF, shows: &[PUSHBACK] }, TIMEOUT_ENTRY),
-    since_0_2_0(Change::Cost { feature: LATE_LOOK, code: "store_call_failed", aspect: Aspect::MoreCalls }, CLAIM_ENTRY),
-    // The later looks of a process that has crashed time out.
-    since_0_2_0(Change::Repeats { feature: LATE_LOOK }, CLAIM_ENTRY),
-    since_0_2_0(Change::Events { feature: DEFAULT_POLICY, shows: &[NESTED_KEY] }, NESTED_ENTRY),
-    // Such a key is no longer marked as nested, so the scan does not wait for the request to finish its steps.
-    since_0_2_0(
-        Change::NewCode { code: "key_stuck", parts: &["has_default_policy: true", "is_resumable: true"] },
-        NESTED_ENTRY,
-    ),
-    since_0_2_0(Change::Cost { feature: DEFAULT_POLICY, code: "key_stuck", aspect: Aspect::MoreCalls }, NESTED_ENTRY),
-    since_0_2_0(Change::NewCode { code: "key_blocked", parts: &["has_default_policy: true"] }, "`key_blocked`"),
-    // A scenario with a timeout or a nested key has the changes above too.
-    since_0_2_0(
-        Change::Events { feature: DEFAULT_POLICY, shows: &[KEPT_FOR_SCAN, RETRY_AFTER, PUSHBACK, NESTED_KEY] },
-        BLOCKED_ENTRY,
-    ),
-    since_0_2_0(Change::NextDay { feature: BREAKS_OFF, code: "key_blocked" }, BLOCKED_ENTRY),
     since_0_3_0(
         Change::Behaviour { feature: "server error after a step", trigger: "has a server error" },
         "that follows a step or a commit is no longer stored",
@@ -109,10 +60,6 @@ const ACCEPTED: &[Accepted] = &[
 
 const fn since_0_3_0(change: Change, changelog: &'static str) -> Accepted {
     Accepted { release: "0.3.0", change, changelog }
-}
-
-const fn since_0_2_0(change: Change, changelog: &'static str) -> Accepted {
-    Accepted { release: "0.2.0", change, changelog }
 }
 
 /// In what a scenario differs.
@@ -224,32 +171,8 @@ impl Accepted {
             (Change::Behaviour { feature, trigger }, _) => {
                 difference.common_events().iter().any(|event| event.contains(trigger)) && depends_on(feature)
             }
-            (Change::Logged { feature, code }, Aspect::Behaviour) => {
-                logged.get(*code).is_some_and(|time| *time == difference.time()) && depends_on(feature)
-            }
-            (Change::Events { feature, shows }, Aspect::Behaviour) => {
-                let [old, new] = [&difference.old.events, &difference.new.events];
-                let is_meant =
-                    |(old, new): (&String, &String)| old == new || shows.iter().any(|part| new.contains(part));
-                old.len() == new.len() && old.iter().zip(new).all(is_meant) && depends_on(feature)
-            }
-            (Change::NextDay { feature, code }, Aspect::Behaviour) => {
-                let mut events = difference.old.events.iter().zip(&difference.new.events);
-                let first =
-                    events.find(|(old, new)| old != new && !new.contains(RETRY_AFTER) && !new.contains(PUSHBACK));
-                first.is_some_and(|(old, new)| time_of(old).min(time_of(new)) >= 24 * 60 * 60 * 1000)
-                    && logged.contains_key(*code)
-                    && depends_on(feature)
-            }
             (Change::NewCode { code, parts }, Aspect::Code(actual)) => {
                 code == actual && logged.contains_key(actual) && has(parts)
-            }
-            (Change::LostCode { code, parts }, Aspect::Code(actual)) => {
-                code == actual && !logged.contains_key(actual) && has(parts)
-            }
-            (Change::Repeats { feature }, Aspect::Code(code)) => code == LEFT_OUT && depends_on(feature),
-            (Change::Cost { feature, code, aspect }, actual) => {
-                aspect == actual && logged.contains_key(*code) && depends_on(feature)
             }
             _ => false,
         }
@@ -318,16 +241,6 @@ impl Difference {
         let length = self.old.events.iter().zip(&self.new.events).take_while(|(old, new)| old == new).count();
         &self.new.events[..length]
     }
-
-    /// Returns the millisecond of the first event that only one build has.
-    fn time(&self) -> u64 {
-        let next = [&self.old, &self.new].into_iter().filter_map(|it| it.events.get(self.common_events().len()));
-        next.map(|event| time_of(event)).min().unwrap()
-    }
-}
-
-fn time_of(event: &str) -> u64 {
-    event.split_whitespace().next().unwrap().parse().unwrap()
 }
 
 /// Prints the shortest of the differences in one aspect, and counts those that each feature causes.

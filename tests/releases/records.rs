@@ -178,8 +178,7 @@ async fn a_takeover_sends_the_same_step_keys_whichever_release_has_written_the_r
     }
 }
 
-/// Each version finishes the runs that the other one interrupted after steps, items and receipts. Both compare
-/// bytes by default, because 0.2.0 does not recognize the fingerprint of a multipart form with unsorted names.
+/// Each version finishes the runs that the other one interrupted after steps, items and receipts.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases"]
 async fn the_previous_release_shares_a_store_in_both_directions() {
@@ -189,8 +188,7 @@ async fn the_previous_release_shares_a_store_in_both_directions() {
         for programs in [[&old, SHOP], [SHOP, &old]] {
             let database = Database::empty(store).await;
             println!("{} writes first", programs[0]);
-            let shops =
-                programs.map(|it| Instance::start(it, &[&database.url(), "--migrate", "--receipts", "--bytes"]));
+            let shops = programs.map(|it| Instance::start(it, &[&database.url(), "--migrate", "--receipts"]));
             let first = place_all(release, &shops[0]).await;
             retry_all(release, &first, &shops[1], &shops[0]).await;
             assert_booked_once(release, &database).await;

@@ -27,10 +27,6 @@ pub(crate) struct Scenario {
     pub(crate) failure_status: u16,
     /// Each event is followed by a pause.
     pub(crate) script: Vec<(Event, Duration)>,
-    /// Whether the store executes a repeated write that only ends a lease. Otherwise it just reports a success.
-    pub(crate) ends_leases_late: bool,
-    /// Whether the store executes a further look for a failed claim that it does not have. Otherwise it just says so.
-    pub(crate) seeks_claims_late: bool,
     /// Whether the handler may respond with an error of the server. Otherwise it responds with 402.
     pub(crate) has_server_errors: bool,
 }
@@ -63,12 +59,9 @@ impl Scenario {
             let request = usual.vary(dice, setup.front, number);
             script.push((Event::Send(request), Duration::from_millis(dice.pick(&PAUSES))));
         }
-        let has_faults = script.iter().any(|(event, _)| matches!(event, Event::Outage(_) | Event::Crash));
-        let ends_leases_late = !has_faults || dice.allows("repeated end of a lease");
-        let seeks_claims_late = !has_faults || !setup.may_block() || dice.allows("late look for a failed claim");
         let has_server_errors =
             !program.has_steps || !setup.has_bare_layer() || dice.allows("server error after a step");
-        Self { setup, program, replies, failure_status, script, ends_leases_late, seeks_claims_late, has_server_errors }
+        Self { setup, program, replies, failure_status, script, has_server_errors }
     }
 }
 

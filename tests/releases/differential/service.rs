@@ -166,12 +166,6 @@ impl Setup {
         }
     }
 
-    /// Returns whether the record of a crash can block its retries in any of the layers.
-    pub(crate) fn may_block(&self) -> bool {
-        let has_other = !matches!(self.stack, None | Some(Stack::Twice | Stack::RunToEnd));
-        self.runs_at_most_once() || self.guards_reruns() || self.has_default_policy && has_other
-    }
-
     pub(crate) fn has_bare_layer(&self) -> bool {
         self.mode == Mode::Bare || matches!(self.stack, Some(Stack::BareAround | Stack::OtherScopeAround))
     }

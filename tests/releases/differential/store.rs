@@ -4,7 +4,7 @@
 //! or fewer calls meets the same faults.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashMap},
     fmt::Display,
     future::pending,
     iter::repeat_with,
@@ -32,10 +32,6 @@ pub(crate) struct Database {
     /// The parameter of a receipt's statement is its position here.
     statements: Mutex<Vec<(RecordId, Token, String, StoredResponse)>>,
     outage: Mutex<Option<(Outage, Instant)>>,
-    /// The tokens whose leases a write has tried to end during an outage, or after a crash.
-    endings: Mutex<HashSet<Token>>,
-    /// The tokens that a release or the end of a lease has not found. Only a failed claim is then sought again.
-    missed: Mutex<HashSet<Token>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -99,10 +95,6 @@ impl Database {
         let (outage, end) = (*self.outage.lock().unwrap())?;
         let applies = Instant::now() < end && outage.operation.is_none_or(|failing| failing == operation);
         applies.then_some((outage.fault, end))
-    }
-
-    fn has_missed(&self, token: Token) -> bool {
-        self.missed.lock().unwrap().contains(&token)
     }
 
     async fn is_owner(&self, id: &RecordId, token: Token) -> bool {
@@ -181,21 +173,6 @@ impl Connection {
         self.hang_if_dead().await;
         call.await
     }
-
-    /// Sends a write that gives up a claim.
-    async fn give_up(
-        &self,
-        token: Token,
-        call: impl Future<Output = Result<Fenced, StoreError>>,
-    ) -> Result<Fenced, StoreError> {
-        let database = &self.world.database;
-        if database.has_missed(token) && !self.world.scenario.seeks_claims_late {
-            return Ok(Fenced::Lost);
-        }
-        let fenced = call.await?;
-        database.missed.lock().unwrap().extend((fenced == Fenced::Lost).then_some(token));
-        Ok(fenced)
-    }
 }
 
 #[async_trait]
@@ -219,20 +196,7 @@ impl Store for Connection {
         lease: Lease,
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
-        let database = &self.world.database;
-        if lease.term.is_zero() && !database.has_missed(token) {
-            let is_repeat = database.endings.lock().unwrap().contains(&token);
-            if is_repeat && steps.is_none() && !self.world.scenario.ends_leases_late {
-                return Ok(Fenced::Applied);
-            }
-            // The tasks of a dead process go on, and log that their calls time out.
-            if !is_repeat && (database.fault(Operation::Renew).is_some() || self.is_dead.load(Relaxed)) {
-                database.endings.lock().unwrap().insert(token);
-                self.note("the write that ends a lease meets the outage");
-            }
-        }
-        let call = self.send(Operation::Renew, id, self.records().renew(id, token, lease, steps));
-        if lease.term.is_zero() { self.give_up(token, call).await } else { call.await }
+        self.send(Operation::Renew, id, self.records().renew(id, token, lease, steps)).await
     }
 
     async fn complete(
@@ -246,7 +210,7 @@ impl Store for Connection {
     }
 
     async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.give_up(token, self.send(Operation::Remove, id, self.records().release(id, token))).await
+        self.send(Operation::Remove, id, self.records().release(id, token)).await
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
