@@ -37,7 +37,7 @@ const WAIT_PER_TASK: Duration = Duration::from_millis(250);
 /// The usual interval of a task. The drops are forgotten if no turn has begun for this long.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
 
-/// Nothing announces the end of a runtime, so only this many entries are kept.
+/// Nothing announces the end of a runtime, so only this many of the most recently used entries are kept.
 const MOST_ENTRIES: usize = 128;
 
 /// Runtimes in tests have their own clocks, and must not delay each other.
@@ -70,10 +70,8 @@ pub(super) struct Turns {
 impl Turns {
     pub(super) fn of(runtime: &Handle, chore: Chore) -> Arc<Self> {
         let mut all = lock(&TURNS);
-        if let Some((.., turns)) = all.iter().find(|(id, kind, _)| (*id, *kind) == (runtime.id(), chore)) {
-            return Arc::clone(turns);
-        }
-        let turns = Arc::<Self>::default();
+        let known = all.iter().position(|(id, kind, _)| (*id, *kind) == (runtime.id(), chore));
+        let turns = known.and_then(|at| all.remove(at)).map_or_else(Arc::default, |(.., turns)| turns);
         all.truncate(MOST_ENTRIES - 1);
         all.push_front((runtime.id(), chore, Arc::clone(&turns)));
         turns

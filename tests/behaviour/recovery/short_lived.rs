@@ -40,7 +40,7 @@ async fn thousands_of_short_or_long_jobs_start_few_purges_and_scans_even_if_thos
     for (workers, time) in [(4, 10 * MILLISECOND), (200, SECOND)] {
         let faulty = Arc::new(Faulty::new(MemoryStore::new()));
         faulty.fail_all(Operation::Purge, Fault::DelayBefore(MINUTE / 2));
-        let store = Arc::new(Paged::new(Arc::clone(&faulty), 1000));
+        let store = Arc::new(Paged::new(Arc::clone(&faulty), 100_000));
         work_for(10 * SECOND, workers, async |key| job(Once::new(Arc::clone(&store)).recommended(), key, time).await)
             .await;
         sleep(MILLISECOND).await;
@@ -55,7 +55,7 @@ async fn thousands_of_short_or_long_jobs_start_few_purges_and_scans_even_if_thos
 #[tokio::test(start_paused = true)]
 async fn a_layer_for_each_request_starts_few_purges_and_scans() {
     let faulty = Arc::new(Faulty::new(MemoryStore::new()));
-    let store = Arc::new(Paged::new(Arc::clone(&faulty), 1000));
+    let store = Arc::new(Paged::new(Arc::clone(&faulty), 100_000));
     faulty.fail_all(Operation::Claim, Fault::DelayBefore(10 * MILLISECOND));
     let request = async |key: String| assert_eq!(browse(&layer(Arc::clone(&store)).recommended(), &key).await, 200);
     work_for(10 * SECOND, 1, request).await;
