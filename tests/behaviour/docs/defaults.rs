@@ -135,9 +135,10 @@ async fn every_documented_default_is_the_real_one() {
         if let (Some(seconds), Ok(time)) = (observed.get(option), humantime::parse_duration(value)) {
             assert_eq!(*seconds, time.as_secs().to_string(), "{option}");
         }
-        if let Some(explicit) = set(layer.clone(), option, value) {
-            let explicit = format!("{explicit:?}");
-            assert_eq!(explicit, defaults, "the default of {option} is not {value}");
+        // Setting `recover_after` also ends the backoff of the scan, which a resumable layer does not have anyway.
+        let base = if option == "recover_after" { layer.clone().resumable() } else { layer.clone() };
+        if let Some(explicit) = set(base.clone(), option, value) {
+            assert_eq!(format!("{explicit:?}"), format!("{base:?}"), "the default of {option} is not {value}");
             continue;
         }
         let field = match (option, value) {

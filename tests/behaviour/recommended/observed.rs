@@ -99,7 +99,8 @@ pub(crate) async fn observe(is_form: bool, options: impl FnOnce(Layer) -> Layer)
             false => request.header("content-type", "application/json").body(format!(r#"{{"id":"{key}"}}"#)),
         };
         let (start, response) = (Instant::now(), tokio::spawn(app.clone().oneshot(request.unwrap().map(Body::from))));
-        async move { timeout(60 * MINUTE, response).await.map_or("never".into(), |_| start.elapsed().as_secs().to_string()) }
+        let seconds = move |_| start.elapsed().as_secs().to_string();
+        async move { timeout(60 * MINUTE, response).await.map_or("never".into(), seconds) }
     };
     send("succeeds").await;
     spy.note("store_timeout", send("outage").await);
