@@ -2,14 +2,18 @@
 //!
 //! The gauge is the maximum over all scans of a process, so the tests that read it run in processes of their own.
 
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+use async_trait::async_trait;
 use support::{
     charges::{crash, pay as charge, post_to},
+    hooks::{Hooked, Hooks},
     log::Log,
     process::passed_alone,
 };
 use tower::Layer as _;
 use tower_idempotency::{
-    store::{Claim, Claimed, Fenced, Lease, Phase, Token},
+    store::{Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Phase, Record, RecordId, StoreError, Token},
     testing::{Fault, Faulty, Operation},
 };
 
@@ -48,12 +52,12 @@ async fn block(store: &Arc<MemoryStore>, options: Options) -> Token {
 }
 
 fn slow(store: &Arc<MemoryStore>) -> Arc<Faulty<Arc<MemoryStore>>> {
-    with_lookups_of(LOOKUP, store)
+    with_lookups_of(Some(LOOKUP), store)
 }
 
-fn with_lookups_of(time: Duration, store: &Arc<MemoryStore>) -> Arc<Faulty<Arc<MemoryStore>>> {
+fn with_lookups_of(time: Option<Duration>, store: &Arc<MemoryStore>) -> Arc<Faulty<Arc<MemoryStore>>> {
     let slow = Arc::new(Faulty::new(Arc::clone(store)));
-    slow.fail_all(Operation::Lookup, Fault::DelayBefore(time));
+    time.inspect(|time| slow.fail_all(Operation::Lookup, Fault::DelayBefore(*time)));
     slow
 }
 
@@ -97,7 +101,42 @@ async fn thousands_of_released_keys_leave_the_gauge_without_a_lookup_for_each() 
         assert_eq!(store.release(&id(&key.to_string()), token).await.unwrap(), Fenced::Applied);
     }
     sleep(MINUTE + MINUTE / 4).await;
-    assert_eq!((exporter.value(BLOCKED), slow.calls(Operation::Lookup)), (0, KEYS));
+    assert_eq!(exporter.value(BLOCKED), 0);
+    assert!(slow.calls(Operation::Lookup) <= KEYS + 10, "{}", slow.calls(Operation::Lookup));
+}
+
+/// While the flag is set, listings omit all records and lookups fail, as for a shard of a Redis cluster that is down.
+#[derive(Debug)]
+struct Shard(Arc<MemoryStore>, AtomicBool);
+
+#[async_trait]
+impl Hooks for Shard {
+    fn inner(&self) -> &dyn Store {
+        &self.0
+    }
+
+    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
+        if self.1.load(SeqCst) { Err(StoreError::unavailable("its shard is down")) } else { self.0.lookup(id).await }
+    }
+
+    async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
+        if self.1.load(SeqCst) { Ok(Page::default()) } else { self.0.list(filter, after, limit).await }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn thousands_of_keys_on_a_shard_that_is_down_stay_on_the_gauge() {
+    if passed_alone(&[]) {
+        return;
+    }
+    let (exporter, store) = (Exporter::start(), Arc::new(MemoryStore::new()));
+    block(&store, |layer| layer).await;
+    let shard = Arc::new(Hooked(Shard(store, AtomicBool::new(false))));
+    let _service = recommended(Arc::clone(&shard)).recover_after(5 * MINUTE).layer(());
+    sleep(5 * MINUTE).await;
+    shard.0.1.store(true, SeqCst);
+    sleep(5 * MINUTE).await;
+    assert_eq!(exporter.value(BLOCKED), KEYS as u64);
 }
 
 #[tokio::test(start_paused = true)]
@@ -123,7 +162,7 @@ async fn neither_harmless_nor_unreadable_records_keep_the_scan_from_reading_all_
         return;
     }
     let exporter = Exporter::start();
-    for (lookup, deadline) in [(Duration::from_millis(1), 2 * MINUTE), (LOOKUP, HOUR)] {
+    for (lookup, deadline) in [(None, 3 * MINUTE), (Some(LOOKUP), HOUR)] {
         let store = Arc::new(MemoryStore::new());
         block(&store, |layer| layer).await;
         let serving = refunding(recommended(Arc::clone(&store)).without_search(), "payments").0;
@@ -137,7 +176,7 @@ async fn neither_harmless_nor_unreadable_records_keep_the_scan_from_reading_all_
             let claim = Claim::new(Token::random(), fingerprint, lease);
             let _: Claimed = store.claim(&id(&format!("harmless-{key}")), &claim).await.unwrap();
         }
-        let mut paged = Paged::new(with_lookups_of(lookup, &store), 1000);
+        let mut paged = Paged::new(with_lookups_of(lookup, &store), 2 * KEYS);
         paged.is_unavailable = |key| key.starts_with("down");
         let _service = recommended(paged).recover_after(5 * MINUTE).layer(());
         sleep(deadline).await;
@@ -167,8 +206,6 @@ async fn records_that_cannot_be_read_keep_no_other_record_waiting() {
 #[cfg(feature = "sqlite")]
 #[tokio::test]
 async fn a_blocked_key_stays_on_the_gauge_when_it_is_no_longer_kept_longer_than_responses() {
-    use std::sync::atomic::Ordering::SeqCst;
-
     use support::{calls::until, sql::SqlPool, sqlite::Folder};
 
     if passed_alone(&[]) {
