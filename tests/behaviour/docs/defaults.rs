@@ -181,8 +181,9 @@ async fn runs_at_once(jobs: usize) -> usize {
 #[tokio::test(start_paused = true)]
 async fn every_default_that_a_mode_changes_is_documented_as_it_is() {
     const SHORT: Duration = Duration::from_secs(3);
+    type Options = fn(Layer) -> Layer;
     let setters = setters();
-    let table: [(_, _, fn(Layer) -> Layer, _); 4] = [
+    let table: [(_, _, Options, _); 4] = [
         ("lease", "or 180 s where", |layer| layer.on_abandoned(OnAbandoned::Rerun), "180"),
         ("wait", "the default is 25 s.", |layer| layer.lease(SHORT).recommended(), "25"),
         ("wait", "it is then the lease plus 5 s", |layer| layer.lease(SHORT).resumable(), "8"),
