@@ -33,8 +33,8 @@ fn recommended(store: impl Store) -> Layer {
     layer(Arc::new(store) as Arc<dyn Store>).recommended()
 }
 
-/// Lets a run crash, and copies its record to many keys. Returns their token.
-async fn block(store: &Arc<MemoryStore>, options: Options) -> Token {
+/// Lets a run crash, and returns a claim that leaves a copy of its record.
+async fn crashed_claim(store: &Arc<MemoryStore>, options: Options) -> Claim {
     let start = |link, charges| post_to(&charge(&charges, &options(recommended(link)).without_search()), &[], "{}");
     crash(store, start).await;
     sleep(MINUTE).await;
@@ -43,12 +43,17 @@ async fn block(store: &Arc<MemoryStore>, options: Options) -> Token {
     let Phase::Abandoned { since } = listed.phase else { panic!("{listed:?}") };
     let lease = Lease { term: Duration::ZERO, unsettled: listed.expires_in.saturating_add(since) };
     assert_eq!(store.release(&id("k"), model.token).await.unwrap(), Fenced::Applied);
+    Claim::new(model.token, model.fingerprint, lease)
+}
+
+/// Copies the record of a crashed run to many keys. Returns their token.
+async fn block(store: &Arc<MemoryStore>, options: Options) -> Token {
+    let claim = crashed_claim(store, options).await;
     for key in 0..KEYS {
-        let claim = Claim::new(model.token, model.fingerprint, lease);
         let _: Claimed = store.claim(&id(&key.to_string()), &claim).await.unwrap();
     }
     sleep(10 * MINUTE).await;
-    model.token
+    claim.token
 }
 
 fn slow(store: &Arc<MemoryStore>) -> Arc<Faulty<Arc<MemoryStore>>> {
@@ -182,6 +187,22 @@ async fn neither_harmless_nor_unreadable_records_keep_the_scan_from_reading_all_
         sleep(deadline).await;
         assert_eq!(exporter.value(BLOCKED), KEYS as u64);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_harmless_key_whose_retry_crashes_is_reported_before_all_older_records_are_read() {
+    let ((log, _guard), store) = (Log::start(), Arc::new(MemoryStore::new()));
+    let crashed = crashed_claim(&store, |layer| layer).await;
+    let harmless = Claim::new(Token::random(), crashed.fingerprint, Lease { term: Duration::ZERO, unsettled: DAY });
+    for key in (0..900).rev() {
+        let _: Claimed = store.claim(&id(&key.to_string()), &harmless).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+    }
+    let _service = recommended(with_lookups_of(Some(10 * LOOKUP), &store)).recover_after(5 * MINUTE).layer(());
+    sleep(2 * MINUTE).await;
+    let _: Claimed = store.claim(&id("0"), &crashed.replacing(harmless.token)).await.unwrap();
+    sleep(5 * MINUTE).await;
+    assert_eq!(log.events("key_blocked", &[]).len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
