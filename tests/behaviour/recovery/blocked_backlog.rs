@@ -15,7 +15,7 @@ use support::{
 };
 use tower::Layer as _;
 use tower_idempotency::{
-    Outcome,
+    Outcome, Verdict,
     store::{Claim, Claimed, Cursor, Fenced, Filter, Inspect, Lease, Page, Phase, Record, RecordId, StoreError, Token},
     testing::{Fault, Faulty, Operation},
 };
@@ -210,26 +210,29 @@ async fn a_harmless_key_whose_retry_crashes_is_reported_before_all_older_records
 
 #[tokio::test(start_paused = true)]
 async fn a_payment_that_is_retried_while_it_waits_behind_unread_keys_is_recovered_in_time() {
-    let store = Arc::new(MemoryStore::new());
-    assert_eq!(browse(&layer(Arc::clone(&store)), "model").await, 200);
-    let fingerprint = store.lookup(&id("model")).await.unwrap().unwrap().fingerprint;
-    let without_steps = Claim::new(Token::random(), fingerprint, Lease { term: Duration::ZERO, unsettled: DAY });
-    let _: Claimed = store.claim(&id("oldest"), &without_steps).await.unwrap();
-    block(&store, |layer| layer).await;
+    let asking: Options = |layer| layer.on_abandoned(OnAbandoned::ask(async |_| Verdict::Rerun));
+    for pays in [Layer::resumable, asking] {
+        let store = Arc::new(MemoryStore::new());
+        assert_eq!(browse(&layer(Arc::clone(&store)), "model").await, 200);
+        let fingerprint = store.lookup(&id("model")).await.unwrap().unwrap().fingerprint;
+        let without_steps = Claim::new(Token::random(), fingerprint, Lease { term: Duration::ZERO, unsettled: DAY });
+        let _: Claimed = store.claim(&id("oldest"), &without_steps).await.unwrap();
+        block(&store, |layer| layer).await;
 
-    let base = recommended(slow(&store));
-    let (payments, refunds) = refunding(base.clone().resumable(), "payments");
-    let _services = (base.layer(()), payments.layer(()));
-    sleep(2 * MINUTE).await;
-    // The retry reaches another instance, so only a listing tells the scan about it.
-    let serving = refunding(recommended(store).resumable().without_search(), "payments").0;
-    let order = async |attempt: Attempt| {
-        let _: String = attempt.step("charge", async |key| Ok::<_, ()>(key)).await.unwrap();
-        (StatusCode::GATEWAY_TIMEOUT, Outcome::Interrupted, ())
-    };
-    assert_eq!(send(&Router::new().route("/", post(order)).route_layer(serving), "oldest").await.0, 504);
-    sleep(6 * MINUTE + MINUTE / 2).await;
-    assert_eq!(refunds.total(), 1);
+        let base = recommended(slow(&store));
+        let (payments, refunds) = refunding(pays(base.clone()), "payments");
+        let _services = (base.layer(()), payments.layer(()));
+        sleep(2 * MINUTE).await;
+        // The retry reaches another instance, so only a listing tells the scan about it.
+        let serving = refunding(pays(recommended(store)).without_search(), "payments").0;
+        let order = async |attempt: Attempt| {
+            let _: String = attempt.step("charge", async |key| Ok::<_, ()>(key)).await.unwrap();
+            (StatusCode::GATEWAY_TIMEOUT, Outcome::Interrupted, ())
+        };
+        assert_eq!(send(&Router::new().route("/", post(order)).route_layer(serving), "oldest").await.0, 504);
+        sleep(6 * MINUTE + MINUTE / 2).await;
+        assert_eq!(refunds.total(), 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]
