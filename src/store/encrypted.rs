@@ -63,7 +63,9 @@ use cipher::RecordCipher;
 /// An instance without the wrapper cannot read encrypted responses, so this takes three deployments:
 ///
 /// 1. Add the wrapper to all instances, with [`write_plain`](Self::write_plain).
-/// 2. Replace `write_plain` with [`accept_plain`](Self::accept_plain).
+/// 2. Replace `write_plain` with [`accept_plain`](Self::accept_plain). Like a rotation, this changes the step keys of
+///    new records, so a retry that finds no record can charge again. First read
+///    [how to prevent that](crate::guide::reconciling#before-you-copy-production-or-rotate-its-key).
 /// 3. Remove `accept_plain` once every plain record has expired. So finish the older partially completed work, and then
 ///    wait for your longest retention, which is at least seven days after a recovery.
 ///
