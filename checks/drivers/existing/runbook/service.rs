@@ -1,4 +1,4 @@
-//! The service that the operator reconciles: the guide's payment and payout, a refund, and steps around other calls.
+//! The service that the operator reconciles: the guide's payment and payout, a refund, a fee, and enclosing steps.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use axum::{Json, Router, extract::State, routing::post};
 use tower_idempotency::{Attempt, IdempotencyLayer, PostgresStore};
 
 use crate::existing::{
-    ApiError, AppState, Order, Payment, User, charge, create_payment, create_payout, pay, pay_out, shop::Shop,
-    transaction,
+    ApiError, AppState, Order, Payment, User, charge, create_payment, create_payout, debit_wallet, pay, pay_out,
+    shop::Shop, transaction,
 };
 
 /// Starts an instance, which repeats no step by itself, as if the gateway's keys had expired.
@@ -30,8 +30,15 @@ pub(super) async fn start(shop: &Shop, runs_scan: bool) -> Router {
         .route("/tickets", post(create_ticket))
         .route("/bundles", post(create_bundle))
         .route("/invoices", post(create_invoice))
+        .route("/fees", post(create_fee))
         .route_layer(if runs_scan { layer } else { layer.without_search() })
         .with_state(state)
+}
+
+/// Times out after its only commit, and has no recovery.
+async fn create_fee(user: User, attempt: Attempt, State(state): State<AppState>) -> Result<(), ApiError> {
+    transaction(&attempt, "fee", &state.pool, async |tx| debit_wallet(tx, user.id, 100).await).await?;
+    Err(ApiError::Timeout)
 }
 
 async fn create_ticket(
