@@ -15,7 +15,7 @@ use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tokio::{
     runtime::Handle,
     task::yield_now,
-    time::{advance, pause, resume},
+    time::{advance, pause, resume, sleep},
 };
 use tower::BoxError;
 use tower_idempotency::{
@@ -30,6 +30,7 @@ static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const MINUTES: usize = 5;
 const HOUR: Duration = Duration::from_secs(60 * 60);
+const LONGEST_PING: Duration = Duration::from_millis(20);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), BoxError> {
@@ -61,7 +62,6 @@ async fn fill(store: &Arc<Counted>, records: u32, blocked: u32) {
 }
 
 async fn measure(store: &Arc<Counted>, mode: &str, requests: usize) {
-    let alive = || Handle::current().metrics().num_alive_tasks();
     let (calls, heap) = (store.calls(), HEAP.stats());
     let service = Service::new(store, mode);
     let mut tasks = 0;
@@ -71,8 +71,7 @@ async fn measure(store: &Arc<Counted>, mode: &str, requests: usize) {
         for number in 0..requests.max(usize::from(minute == 0)) {
             service.send(format!("{minute}-{number}")).await;
         }
-        let_tasks_run().await;
-        tasks += alive();
+        tasks += lasting_tasks().await;
         drop(busy);
         // A little less than a minute, so that no interval ends just when this program does.
         for _ in 0..58 {
@@ -91,6 +90,23 @@ async fn measure(store: &Arc<Counted>, mode: &str, requests: usize) {
         "held bytes": now.bytes_allocated - now.bytes_deallocated,
     });
     println!("{counts}");
+}
+
+/// Returns the number of live tasks, once it has stopped falling.
+///
+/// sqlx returns a connection to its pool in a task, which waits for a ping. A simulated minute can be shorter than that
+/// wait, so the task would count in every later minute. The stores' pools are private, so its end cannot be awaited.
+async fn lasting_tasks() -> usize {
+    let mut lowest = usize::MAX;
+    loop {
+        let_tasks_run().await;
+        let alive = Handle::current().metrics().num_alive_tasks();
+        if alive >= lowest {
+            return alive;
+        }
+        lowest = alive;
+        sleep(LONGEST_PING).await;
+    }
 }
 
 /// Lets each task that is ready run until it waits.
