@@ -10,6 +10,8 @@ mod axum;
 mod keys;
 mod times;
 
+mod shutdown;
+
 // For less common needs.
 #[cfg(feature = "actix-web")]
 mod actix;

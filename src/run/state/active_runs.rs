@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -25,6 +25,8 @@ pub(crate) struct ActiveRuns {
     held: Mutex<Held>,
     live: AtomicUsize,
     idle: Notify,
+    /// Whether the process is about to exit, so that a new run could not finish.
+    is_closed: AtomicBool,
     /// Wakes the tasks that wait for a late claim.
     drains: broadcast::Sender<LastLook>,
 }
@@ -41,6 +43,7 @@ impl Default for ActiveRuns {
             held: Mutex::default(),
             live: AtomicUsize::new(0),
             idle: Notify::new(),
+            is_closed: AtomicBool::new(false),
             drains: broadcast::Sender::new(1),
         }
     }
@@ -108,8 +111,23 @@ impl ActiveRuns {
         }
     }
 
-    fn live(&self) -> usize {
+    /// Returns the number of runs that a drain would wait for.
+    pub(crate) fn live(&self) -> usize {
         self.live.load(Ordering::SeqCst)
+    }
+
+    /// Rejects every further run, as if `max_runs` were reached. Active runs continue.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+    }
+
+    /// Admits new runs again after [`close`](Self::close).
+    pub(crate) fn open(&self) {
+        self.is_closed.store(false, Ordering::SeqCst);
+    }
+
+    pub(in crate::run) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
     }
 
     /// Returns the run with this token, if it belongs to this process.

@@ -1,0 +1,144 @@
+//! Graceful shutdown: stopping a server, and waiting for the runs that outlive its connections.
+
+use std::{
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::{join, maybe_done, select};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
+
+use crate::{
+    layer::IdempotencyLayer,
+    observe::{self, Event},
+    store::Store,
+};
+
+/// Graceful shutdown.
+impl<S: Store> IdempotencyLayer<S> {
+    /// Runs a server until `signal` resolves, and then shuts it down gracefully within `limit`. Returns the number of
+    /// runs that have not finished.
+    ///
+    /// `server` creates your server from a future that resolves when the server has to stop. Pass that future to axum's
+    /// `with_graceful_shutdown` or to tonic's `serve_with_shutdown`, or await it in your accept loop, as
+    /// `examples/hyper.rs` does. On actix-web, use `actix_shutdown` instead.
+    ///
+    /// ```
+    /// # #[cfg(feature = "axum")] mod example {
+    /// use std::{io, time::Duration};
+    ///
+    /// use axum::Router;
+    /// use tokio::{net::TcpListener, signal};
+    /// use tower_idempotency::{IdempotencyLayer, Store};
+    ///
+    /// async fn run(layer: IdempotencyLayer<impl Store>, app: Router) -> io::Result<()> {
+    ///     let listener = TcpListener::bind("127.0.0.1:3000").await?;
+    ///     let server = |stop| axum::serve(listener, app).with_graceful_shutdown(stop);
+    ///     let signal = async { _ = signal::ctrl_c().await };
+    ///     layer.serve_until(signal, Duration::from_secs(25), server).await?;
+    ///     Ok(())
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// A server alone waits forever for a client that stalls, and does not wait for a handler whose client has
+    /// disconnected. So this method divides the time after the signal:
+    ///
+    /// * The runs of this layer and its clones get all of `limit`. For a layer or a `Once` that you have created
+    ///   separately, call its [`drain`](Self::drain) afterwards.
+    /// * Open connections get three fifths of it. If a run is still active then, they get the rest too, so that its
+    ///   response reaches its client.
+    /// * If a connection outlasts those three fifths, the layer starts no further run until you call this method again.
+    ///   A request whose upload ends that late gets 503 ([`TooManyRuns`](crate::Rejection::TooManyRuns)), and its retry
+    ///   runs on another instance. Every handler that starts therefore has at least two fifths of `limit`.
+    ///
+    /// If a run or a connection is left, this method logs the warning `shutdown_incomplete`. It stops neither of them,
+    /// so return from `main` afterwards. Set your platform's grace period a few seconds above `limit`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the server's error. If the server ends before the signal, this method still waits for the runs.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future drops the server, and has no effect on the runs.
+    #[doc(alias = "graceful_shutdown", alias = "shutdown")]
+    // As an `async fn`, or without the parameter `Serving`, the compiler cannot prove that this future is `Send` for
+    // axum's server, so an application could not spawn it.
+    pub fn serve_until<Server, Serving, E>(
+        &self,
+        signal: impl Future<Output = ()>,
+        limit: Duration,
+        server: impl FnOnce(Pin<Box<dyn Future<Output = ()> + Send>>) -> Server,
+    ) -> impl Future<Output = Result<usize, E>>
+    where
+        Server: IntoFuture<IntoFuture = Serving>,
+        Serving: Future<Output = Result<(), E>>,
+    {
+        let (stop, stopped) = oneshot::channel::<()>();
+        let stopped = Box::pin(async { _ = stopped.await });
+        let signal = async move {
+            signal.await;
+            drop(stop);
+        };
+        self.serve_and_drain(server(stopped).into_future(), signal, limit)
+    }
+
+    /// Polls a server that starts to stop when `signal` resolves, and then divides `limit` between it and the runs.
+    async fn serve_and_drain<E>(
+        &self,
+        server: impl Future<Output = Result<(), E>>,
+        signal: impl Future<Output = ()>,
+        limit: Duration,
+    ) -> Result<usize, E> {
+        let active_runs = &self.shared.engine.active_runs;
+        active_runs.open();
+        let mut server = pin!(maybe_done(server));
+        select(server.as_mut(), pin!(signal)).await;
+
+        let stopped_at = Instant::now();
+        let has_server_ended = timeout(limit / 5 * 3, server.as_mut()).await.is_ok();
+        if !has_server_ended {
+            // An open connection could otherwise start a handler just before the process exits, which blocks its key.
+            active_runs.close();
+        }
+
+        let time_left = limit.saturating_sub(stopped_at.elapsed());
+        let time_for_responses = if active_runs.live() > 0 { time_left } else { Duration::ZERO };
+        let (runs, _) = join(self.drain(time_left), timeout(time_for_responses, server.as_mut())).await;
+
+        let served = server.take_output();
+        let has_connections = served.is_none();
+        if runs > 0 || has_connections {
+            observe::emit(&Event::ShutdownIncomplete { runs, has_connections });
+        }
+        served.transpose()?;
+        Ok(runs)
+    }
+
+    /// Waits until all runs of this layer and its clones have ended, and their responses are stored or their keys
+    /// released, or until `deadline` has elapsed. Returns the number of runs that have not finished.
+    ///
+    /// This includes runs whose client has disconnected. It also includes retries that [wait](Self::wait) for another
+    /// run, because they may take over its key. A failed claim counts until the layer has released it, although no
+    /// handler has run, so during a store outage the result can exceed the number of interrupted handlers. The
+    /// store may execute such a claim late, so this method ends with one more try to release it, for at most 1 s.
+    ///
+    /// [`serve_until`](Self::serve_until) calls this method for you. Otherwise call it after the server has stopped
+    /// reading requests, because it does not wait for requests that are still uploading. Call it before the Tokio
+    /// runtime shuts down, which interrupts the remaining runs. Their keys become abandoned when their leases expire.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect on the runs.
+    #[doc(alias = "graceful_shutdown", alias = "shutdown")]
+    #[must_use = "await this future and check its count: unfinished runs are interrupted when the runtime shuts down"]
+    pub fn drain(&self, deadline: Duration) -> impl Future<Output = usize> + Send + 'static {
+        let active_runs = Arc::clone(&self.shared.engine.active_runs);
+        async move { active_runs.drain(deadline).await }
+    }
+}
