@@ -32,19 +32,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let signal = stop_signal()?;
     let listener = TcpListener::bind(env::args().nth(1).as_deref().unwrap_or("127.0.0.1:3000")).await?;
     println!("listening on http://{}", listener.local_addr()?);
-    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let stopped = async { _ = stopped.await };
-    let server = axum::serve(listener, app).with_graceful_shutdown(stopped);
-    // Without a limit, axum waits forever for a client that stalls, as `docs/production.md` explains.
-    let limit = async {
-        signal.await;
-        drop(stop);
-        tokio::time::sleep(Duration::from_secs(10)).await;
-    };
-    tokio::select! { result = server => result?, () = limit => {} }
-
-    // Handlers whose clients disconnected may still be running.
-    match idempotency.drain(Duration::from_secs(10)).await {
+    let server = |stop| axum::serve(listener, app).with_graceful_shutdown(stop);
+    // Unlike axum alone, this also waits for handlers whose clients have disconnected.
+    match idempotency.serve_until(signal, Duration::from_secs(20), server).await? {
         0 => Ok(()),
         left => Err(format!("{left} runs or store writes are unfinished").into()),
     }

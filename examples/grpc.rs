@@ -68,23 +68,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let layer = IdempotencyLayer::new(MemoryStore::new()).grpc().recommended().require_key().scope_async(authenticate);
-    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let server = Server::builder().add_routes(guard(routes(), &[CHARGE], &layer)).serve_with_incoming_shutdown(
-        TcpIncoming::from(listener),
-        async {
-            let _ = stopped.await;
-        },
-    );
-    let server = tokio::spawn(server);
+    let server = Server::builder().add_routes(guard(routes(), &[CHARGE], &layer));
+    let server = |stop| server.serve_with_incoming_shutdown(TcpIncoming::from(listener), stop);
 
-    call(address).await?;
-
-    drop(stop);
-    // Without a limit, tonic waits forever for a client that stalls, as `docs/production.md` explains for axum.
-    if let Ok(served) = tokio::time::timeout(Duration::from_secs(10), server).await {
-        served??;
-    }
-    match layer.drain(Duration::from_secs(10)).await {
+    // This server stops when its own client is done. A real server waits for SIGTERM instead, as `axum.rs` does.
+    let mut called = Ok(());
+    let signal = async { called = call(address).await };
+    let left = layer.serve_until(signal, Duration::from_secs(20), server).await?;
+    called?;
+    match left {
         0 => Ok(()),
         left => Err(format!("{left} runs or store writes are unfinished").into()),
     }

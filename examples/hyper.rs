@@ -17,7 +17,6 @@ use std::{
     env,
     error::Error,
     io,
-    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -38,24 +37,36 @@ use tokio::net::TcpListener;
 use tower::{Layer, service_fn};
 use tower_idempotency::{Body, IdempotencyLayer, MemoryStore, Scope};
 
-/// How long open requests may take at shutdown.
-const GRACE: Duration = Duration::from_secs(10);
-
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().init(); // In a filter, keep `tower_idempotency=warn`.
-    let mut stop = pin!(stop_signal()?);
+    let signal = stop_signal()?;
     let listener = TcpListener::bind(env::args().nth(1).as_deref().unwrap_or("127.0.0.1:3000")).await?;
     let url = format!("http://{}", listener.local_addr()?);
     println!("listening on {url}\nSend this twice:");
     println!("  curl -i {url}/orders -H 'Authorization: Bearer anna' -H 'Idempotency-Key: order-1' -d '3 umbrellas'");
 
-    // One layer for the whole server, so that `drain` below waits for the runs of all connections.
+    // One layer for the whole server, so that `serve_until` waits for the runs of all connections.
     let layer = IdempotencyLayer::new(MemoryStore::new())
         // Other methods pass through to `place`, which rejects them. So no order is placed without `authenticate`.
         .methods([Method::POST])
         .require_key()
         .scope_async(authenticate);
+
+    let server = |stop| serve(listener, &layer, stop);
+    // Unlike hyper alone, this also waits for handlers whose clients have disconnected.
+    match layer.serve_until(signal, Duration::from_secs(20), server).await? {
+        0 => Ok(()),
+        left => Err(format!("{left} runs or store writes are unfinished").into()),
+    }
+}
+
+/// Accepts connections until `stop` resolves, and then waits for the open ones.
+async fn serve(
+    listener: TcpListener,
+    layer: &IdempotencyLayer<MemoryStore>,
+    mut stop: impl Future<Output = ()> + Unpin,
+) -> io::Result<()> {
     let orders = Arc::new(AtomicU64::new(0));
     let service = layer.layer(service_fn(move |request| place(Arc::clone(&orders), request)));
 
@@ -86,14 +97,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     drop(listener);
     println!("stopping");
-    // First wait for open connections, then for handlers whose clients disconnected.
-    if tokio::time::timeout(GRACE, connections.shutdown()).await.is_err() {
-        eprintln!("some connections were still open after {} s", GRACE.as_secs());
-    }
-    match layer.drain(GRACE).await {
-        0 => Ok(()),
-        left => Err(format!("{left} runs or store writes are unfinished").into()),
-    }
+    connections.shutdown().await;
+    Ok(())
 }
 
 /// Authenticates the caller before each run and each replay. A real service would look up or verify the token.

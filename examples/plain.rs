@@ -6,9 +6,9 @@
 //! curl -i http://127.0.0.1:3000/v1/comments -H 'Authorization: Bearer anna' -H 'Idempotency-Key: key-1' -d 'Hello'
 //! ```
 //!
-//! `examples/production.rs` adds a durable and encrypted store, and a graceful shutdown.
+//! `examples/production.rs` adds a durable and encrypted store, and also shuts down at SIGTERM.
 
-use std::{env, error::Error};
+use std::{env, error::Error, time::Duration};
 
 use axum::{
     Router,
@@ -16,7 +16,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header, request::Parts},
     routing::post,
 };
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, signal::ctrl_c};
 use tower_idempotency::{IdempotencyLayer, MemoryStore};
 use uuid::Uuid;
 
@@ -26,11 +26,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // This store loses its keys at a restart, and the layer logs a warning about that.
     let idempotency = IdempotencyLayer::new(MemoryStore::new()).recommended().scope_from((), |User(name)| name);
     // The layer guards only the routes that were added before it.
-    let app = Router::new().route("/v1/comments", post(add_comment)).route_layer(idempotency);
+    let app = Router::new().route("/v1/comments", post(add_comment)).route_layer(idempotency.clone());
 
     let listener = TcpListener::bind(env::args().nth(1).as_deref().unwrap_or("127.0.0.1:3000")).await?;
     println!("listening on http://{}", listener.local_addr()?);
-    Ok(axum::serve(listener, app).await?)
+    let server = |stop| axum::serve(listener, app).with_graceful_shutdown(stop);
+    // Unlike axum alone, this also waits for handlers whose clients have disconnected.
+    idempotency.serve_until(async { _ = ctrl_c().await }, Duration::from_secs(20), server).await?;
+    Ok(())
 }
 
 /// Each run creates a new ID, so a repeated ID shows that the handler did not run again.

@@ -29,7 +29,7 @@ use axum::{
     extract::Request,
     routing::{get, post},
 };
-use tokio::{net::TcpListener, time::sleep};
+use tokio::net::TcpListener;
 use tower::ServiceExt;
 use tower_idempotency::{IdempotencyLayer, Store};
 use tracing_subscriber::filter::LevelFilter;
@@ -37,7 +37,7 @@ use tracing_subscriber::filter::LevelFilter;
 use crate::{accounts::Account, charges::Shop, ledger::Ledger, options::Options};
 
 /// How long open requests may take when the server stops.
-const GRACE: Duration = Duration::from_secs(10);
+const SHUTDOWN_LIMIT: Duration = Duration::from_secs(20);
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -57,7 +57,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Serves until the process is told to stop, and returns the result of `drain`.
+/// Serves until the process is told to stop, and returns the number of unfinished runs.
 async fn serve<S: Store>(
     options: &Options,
     mut layer: IdempotencyLayer<S>,
@@ -101,16 +101,11 @@ async fn serve<S: Store>(
         .merge(page::routes(options, address)?)
         .with_state(shop);
 
-    let stopping = stop_signal();
-    let deadline = stop_signal();
+    let signal = stop_signal();
     println!("{}", page::greeting(options, address));
-    let in_time = tokio::select! {
-        served = axum::serve(listener, app).with_graceful_shutdown(stopping) => served.is_ok(),
-        () = async { deadline.await; sleep(GRACE).await } => false,
-    };
-    // The server has finished with its connections. Charges whose clients disconnected may still be running.
-    let left = layer.drain(GRACE).await;
-    Ok(if in_time { left } else { left.max(1) })
+    let server = |stop| axum::serve(listener, app).with_graceful_shutdown(stop);
+    // Unlike axum alone, this also waits for charges whose clients have disconnected.
+    Ok(layer.serve_until(signal, SHUTDOWN_LIMIT, server).await?)
 }
 
 /// Waits for Ctrl-C, or for the SIGTERM that a container gets. Signals are caught from this call on.

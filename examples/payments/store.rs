@@ -11,7 +11,7 @@ use tower_idempotency::{IdempotencyLayer, MemoryStore};
 use crate::ledger::sql::SqlLedger;
 use crate::{ledger::Ledger, options::Options, serve};
 
-/// Serves with the keys in this store until the process is told to stop. Returns the result of `drain`.
+/// Serves with the keys in this store until the process is told to stop. Returns the number of unfinished runs.
 pub(crate) async fn open_and_serve(options: &Options) -> Result<usize, Box<dyn Error>> {
     let url = options.store.as_str();
     match url.split(':').next() {
