@@ -191,7 +191,7 @@ fn cors() -> CorsLayer {
         .allow_origin([SHOP, OFFICE].map(HeaderValue::from_static))
         .allow_methods([Method::POST])
         .allow_headers([header::CONTENT_TYPE, HeaderName::from_static("idempotency-key")])
-        .expose_headers([header::RETRY_AFTER, HeaderName::from_static("idempotent-replayed")])
+        .expose_headers(["retry-after", "idempotency-rejection", "idempotent-replayed"].map(HeaderName::from_static))
 }
 
 async fn preflight(http: &Http, server: &Server) -> Answer {
@@ -230,7 +230,8 @@ async fn with_cors_outside_a_page_can_read_first_responses_replays_and_refusals(
         ] {
             let answer = pay_from(origin, &http, &server, body).await;
             assert_eq!((answer.status, answer.is_replay(), reader(&answer)), (status, replay, Some(origin)));
-            assert_eq!(answer.headers["access-control-expose-headers"], "retry-after,idempotent-replayed");
+            let exposed = &answer.headers["access-control-expose-headers"];
+            assert_eq!(exposed, "retry-after,idempotency-rejection,idempotent-replayed");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The README's table of what a client gets, with the layer of its first example.
+//! The README's table of what a client gets, with the layer of its first example, and its `curl` command.
 
 use support::prelude::*;
 
@@ -46,4 +46,26 @@ async fn a_request_without_a_key_passes_through_unless_a_key_is_required() {
         }
         assert_eq!(charges.runs.total(), 2);
     }
+}
+
+#[cfg(unix)]
+#[test]
+fn the_curl_command_makes_one_charge_in_the_demo_and_then_gets_its_replay() {
+    use super::{program::Example, project::blocks};
+
+    support::servers::installed(support::servers::in_path("curl"), "curl", "curl");
+    let example = Example::start(&[]);
+    let readme = support::read("README.md");
+    let command = blocks(&readme, "sh").find(|block| block.starts_with("curl ")).unwrap();
+    let command = command.replace("127.0.0.1:3000", &example.address);
+    let send = || {
+        let output = std::process::Command::new("sh").arg("-c").arg(&command).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let first = send();
+    let retry = send();
+    assert!(first.starts_with("HTTP/1.1 201 ") && !first.contains("idempotent-replayed"), "{first}");
+    assert!(retry.starts_with("HTTP/1.1 201 ") && retry.contains("idempotent-replayed: true"), "{retry}");
+    assert_eq!(first.lines().last(), retry.lines().last());
+    assert_eq!(example.ledger().len(), 1);
 }

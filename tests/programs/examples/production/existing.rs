@@ -1,11 +1,8 @@
-//! Runs the lines of `docs/production.md` in a service with a login, a plain route and a transaction of its own.
+//! Runs the lines of `docs/production.md` in a service with a login, and a route in each mode.
 
-use serde_json::Value;
-use support::read;
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::examples::project::blocks;
 
 #[expect(dead_code, reason = "these tests do not call its `main`")]
 mod server {
@@ -62,18 +59,28 @@ impl Drop for Service {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_note_is_replayed_and_another_body_gets_the_printed_problem_document() {
+async fn a_note_is_replayed_and_another_body_is_rejected() {
     let database = postgres::schema().await;
     let service = Service::start(&database).await;
     let pool = add_users(&database).await;
     let (first, _) = twice(async || service.send("notes", "k1", "Hello").await).await;
     assert_eq!((first.status.as_u16(), pool.number("select count(*) from notes").await), (201, 1));
+    assert_eq!(service.send("notes", "k1", "Goodbye").await.problem(), "key-reused");
+}
 
-    let mut problem: Value = serde_json::from_slice(&service.send("notes", "k1", "Goodbye").await.body).unwrap();
-    let (first_sentence, _) = problem["detail"].as_str().unwrap().split_once(". ").unwrap();
-    problem["detail"] = format!("{first_sentence}. ...").into();
-    let printed = String::from_iter(blocks(&read("docs/production.md"), "json"));
-    assert_eq!(problem, serde_json::from_str::<Value>(&printed).unwrap());
+#[tokio::test(flavor = "multi_thread")]
+async fn a_credit_whose_response_cannot_be_stored_is_rolled_back_and_its_retry_commits_once() {
+    let database = postgres::schema().await;
+    let service = Service::start(&database).await;
+    let pool = add_users(&database).await;
+    pool.run("create table credits (user_id bigint, cents bigint)").await;
+    pool.run(NO_FIRST_RESPONSE).await;
+    assert_eq!(post_once(&format!("{}/v1/credits", service.url), "anna", "k", "500").await.status, 503);
+    assert_eq!(pool.number("select count(*) from credits").await, 0);
+
+    let (first, _) = twice(async || service.send("credits", "k", "500").await).await;
+    assert_eq!(first.status, 201);
+    assert_eq!(pool.column("select cents::text from credits", 0).await, ["500"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
