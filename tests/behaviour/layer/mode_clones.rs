@@ -52,6 +52,38 @@ async fn one_drain_waits_for_the_runs_of_all_modes() {
     assert_eq!(plain.drain(PATIENCE).await, 0);
 }
 
+#[cfg(feature = "sqlite")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_that_the_clones_share_gets_the_transaction_of_the_transactional_one() {
+    use support::sqlite::{self, Folder};
+    use tower_idempotency::SqliteTransaction;
+
+    let folder = Folder::new();
+    let pool = folder.pool().await;
+    let store = sqlite::patient(pool.clone());
+    store.migrate_receipts().await.unwrap();
+    sqlite::run(&pool, "create table orders (charge text)").await;
+    let book = async |attempt: Attempt| {
+        let charge: String = attempt.step_result("charge").await?.ok_or("no charge")?;
+        let mut tx = attempt.transaction::<SqliteTransaction>()?.start().await?;
+        sqlx::query("insert into orders values ($1)").bind(charge).execute(&mut *tx).await?;
+        tx.commit().await?;
+        Ok(Response::new(Bytes::new()))
+    };
+    let base = IdempotencyLayer::new(store).recommended().scope(|_| Some("tenant".into())).store_timeout(PATIENCE);
+    let base = base.recover("orders", book).recover_after(Duration::from_millis(100));
+    let charge_and_fail = post(async |attempt: Attempt| {
+        attempt.step("charge", async |_| Ok::<_, ()>("ch_1".to_owned())).await.unwrap();
+        StatusCode::BAD_GATEWAY
+    });
+    let app = Router::new().route("/pay", charge_and_fail).route_layer(base.clone().with_transactions());
+    // The scan prefers the options of the clone with the longest retention.
+    let _other = pay(&Charges::free(), &base.resumable().retention(support::calls::DAY * 30));
+
+    assert_eq!(post_to(&app, &[], "").await.status, 502);
+    eventually_asked(async || sqlite::number(&pool, "select count(*) from orders").await == 1).await;
+}
+
 #[tokio::test]
 async fn guard_keyless_warns_if_its_clone_already_requires_a_key() {
     let (log, _guard) = Log::start();
