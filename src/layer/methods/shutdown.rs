@@ -61,7 +61,8 @@ impl<S: Store> IdempotencyLayer<S> {
     ///
     /// # Errors
     ///
-    /// Returns the server's error. If the server ends before the signal, this method still waits for the runs.
+    /// Returns the server's error, even before the signal. The layer then starts no further run, and this method still
+    /// waits for the active ones.
     ///
     /// # Cancel safety
     ///
@@ -101,8 +102,10 @@ impl<S: Store> IdempotencyLayer<S> {
         select(server.as_mut(), pin!(signal)).await;
 
         let stopped_at = Instant::now();
-        let has_server_ended = timeout(limit / 5 * 3, server.as_mut()).await.is_ok();
-        if !has_server_ended {
+        let _ = timeout(limit / 5 * 3, server.as_mut()).await;
+        // A server that has failed has not waited for its connections.
+        let has_closed_connections = matches!(server.as_mut().output_mut(), Some(Ok(())));
+        if !has_closed_connections {
             // An open connection could otherwise start a handler just before the process exits, which blocks its key.
             active_runs.close();
         }

@@ -1,6 +1,10 @@
 //! `serve_until`: how one time limit is divided between a server's connections and the layer's runs.
 
-use std::{future::pending, io, pin::Pin};
+use std::{
+    future::pending,
+    io,
+    pin::{Pin, pin},
+};
 
 use axum::body::Body as AxumBody;
 use support::{log::Log, prelude::*};
@@ -67,13 +71,18 @@ async fn axum_stops_at_the_signal_and_a_handler_whose_client_has_left_still_ends
         client.write_all(b"POST /pay HTTP/1.1\r\nhost: shop\r\nidempotency-key: k\r\n\r\n").await.unwrap();
         charges.runs.reach(1).await;
     };
+    let stops = Runs::default();
     let server = async |stop| {
         axum::serve(listener, pay(&charges, &layer)).with_graceful_shutdown(stop).await?;
-        // The handler can end only after axum has stopped.
-        charges.let_go(1);
+        stops.count();
         io::Result::Ok(())
     };
-    assert_eq!(layer.serve_until(signal, PATIENCE, server).await.unwrap(), 0);
+    let mut serving = pin!(layer.serve_until(signal, PATIENCE, server));
+    tokio::select! {
+        left = &mut serving => panic!("the shutdown has not waited for the handler: {left:?}"),
+        () = stops.reach(1) => charges.let_go(1),
+    }
+    assert_eq!(serving.await.unwrap(), 0);
     assert!(matches!(layer.status(&record("k")).await.unwrap(), tower_idempotency::KeyStatus::Completed { .. }));
 }
 
@@ -165,10 +174,21 @@ async fn the_error_of_a_server_is_returned_without_a_signal_after_the_runs_have_
     let slow = Slow::new(&layer, 5 * SECOND);
     let _connection = slow.connect("k", Duration::ZERO);
     slow.started.reach(1).await;
-    // The future can be spawned.
+    // The server's connections are still open.
+    let late = slow.connect("late", 2 * SECOND);
     let serving = tokio::spawn(async move { layer.serve_until(pending(), LIMIT, async |_| Err("failed")).await });
     assert_eq!(serving.await.unwrap(), Err("failed"));
-    assert_eq!(slow.ended.total(), 1);
+    assert_eq!((slow.ended.total(), late.await.unwrap().as_u16()), (1, 503));
+}
+
+#[tokio::test]
+async fn the_shutdown_of_an_axum_server_can_be_spawned() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let serving = tokio::spawn(async {
+        let server = |stop| axum::serve(listener, Router::new()).with_graceful_shutdown(stop);
+        IdempotencyLayer::new(MemoryStore::new()).serve_until(async {}, PATIENCE, server).await
+    });
+    assert_eq!(serving.await.unwrap().unwrap(), 0);
 }
 
 #[tokio::test]
