@@ -1,5 +1,9 @@
 //! `rejection_response` also formats the rejections of the crate's extractors, and that of a wrongly stacked layer.
 
+use actix_web::{
+    dev::ServiceRequest,
+    middleware::{Next, from_fn},
+};
 use tower_idempotency::{Rejection, SqliteTransaction};
 
 use crate::support::*;
@@ -46,4 +50,19 @@ async fn stacked_layers_reject_in_the_format_that_either_has() {
         assert_formatted_once(&server.post("/", KEY, "").await, 500, "our refused");
         assert_formatted_once(&server.post("/", "", "").await, 428, "our key-missing");
     }
+}
+
+#[actix_web::test]
+async fn the_extractor_of_inner_middleware_gets_the_format() {
+    let server = serve(|app| {
+        let inner = from_fn(async |_: Attempt, request: ServiceRequest, next: Next<_>| next.call(request).await);
+        app.service(web::resource("/").to(async || "done").wrap(inner).wrap(formatting(layer())));
+    });
+    assert_formatted_once(&server.post("/", "", "").await, 428, "our key-missing");
+}
+
+#[actix_web::test]
+async fn the_scope_function_is_still_not_called_for_a_request_without_a_key() {
+    let layer = formatting(layer()).actix_scope(|_| panic!("the caller is anonymous"));
+    assert_eq!(guarded(&layer, async || "welcome").post("/", "", "").await.body, "welcome");
 }

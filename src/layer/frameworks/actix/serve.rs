@@ -27,7 +27,7 @@ use crate::{
             scope::{CallerScope, ScopeSource},
             upload::discard,
         },
-        response::rejection::RequestInfo,
+        response::{extractors::Formatted, rejection::RequestInfo},
     },
     observe,
     reject::Rejection,
@@ -52,7 +52,7 @@ pub(super) async fn serve(
         return Ok(request.into_response(convert::to_actix(echo.add_to(rejection))));
     }
     let upload = Upload::take(&mut request);
-    match caller(&shared, request.request()).await {
+    match caller(&shared, request.request(), entry).await {
         Ok(None) => {}
         Ok(Some(scope)) => drop(head.extensions.insert(CallerScope(scope))),
         Err(error) => {
@@ -75,12 +75,13 @@ pub(super) async fn serve(
     let mut response = echo.add_to(response.map(|content| Body::new(content, identity)));
     let origin = Origin::take(response.headers_mut());
     let is_from_handler = response.extensions().get::<FromHandler>().is_some();
+    let is_formatted = response.extensions().get::<Formatted>().is_some();
     let request = match handler.result.take() {
         Some(Ok(original)) if is_from_handler => {
             let (request, original) = original.into_parts();
             return Ok(ServiceResponse::new(request, convert::overwrite(original, response.map(Download))));
         }
-        Some(Err(error)) if is_from_handler => return Err(error),
+        Some(Err(error)) if is_from_handler && !is_formatted => return Err(error),
         Some(Ok(replaced)) => Some(replaced.into_parts().0),
         Some(Err(_)) | None => {
             handler.request.take().or_else(|| spare.map(convert::stand_in)).map(|request| request.into_parts().0)
@@ -102,8 +103,10 @@ pub(super) async fn serve(
 }
 
 /// Returns what a scope function for actix-web says about a request, or the application's rejection.
-async fn caller(shared: &Shared, request: &HttpRequest) -> Result<Option<Scope>, Error> {
+async fn caller(shared: &Shared, request: &HttpRequest, entry: Entry) -> Result<Option<Scope>, Error> {
     match &shared.rules.scope {
+        // This function checks no permission, and a request without a key needs no scope.
+        Some(ScopeSource::ActixRequest(_)) if entry == Entry::Checked => Ok(None),
         Some(ScopeSource::ActixRequest(scope)) => Ok((scope.0)(request)),
         Some(ScopeSource::ActixExtractor(scope)) => (scope.0)(request).await.map(Some),
         _ => Ok(None),
