@@ -32,6 +32,7 @@ struct Hold {
 struct Plan {
     /// How many calls the provider still refuses.
     refusals: usize,
+    is_out_of_credit: bool,
     /// The function whose next call takes effect, and then times out.
     times_out: Option<&'static str>,
 }
@@ -57,8 +58,11 @@ async fn reply<T>(account: &str, function: &str, result: T) -> Result<T, Error> 
     if lost.is_some() { Err(Error) } else { Ok(result) }
 }
 
-async fn hold_credit(key: String, account: &str) -> Result<i64, Error> {
+async fn hold_credit(key: String, account: &str) -> Result<Option<i64>, Error> {
     yield_now().await;
+    if PLANS.lock().unwrap()[account].is_out_of_credit {
+        return reply(account, "hold", None).await;
+    }
     let id = {
         let mut holds = holds();
         if !holds.iter().any(|hold| hold.key == key) {
@@ -66,7 +70,7 @@ async fn hold_credit(key: String, account: &str) -> Result<i64, Error> {
         }
         holds.iter().position(|hold| hold.key == key).unwrap()
     };
-    reply(account, "hold", id.try_into().unwrap()).await
+    reply(account, "hold", Some(id.try_into().unwrap())).await
 }
 
 async fn end_hold(key: String, hold: i64, ending: &'static str) -> Result<(), Error> {
@@ -137,6 +141,30 @@ async fn each_retry_after_a_refusal_gets_a_new_hold_and_only_the_last_is_charged
     assert_eq!(account.endings(), ["return", "return", "charge"]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_provider_that_keeps_refusing_ends_the_request_with_every_hold_returned() {
+    let account = Account::new(MemoryStore::new(), Plan { refusals: usize::MAX, ..Plan::default() });
+    let mut retries = 0;
+    while account.send().await.status == 503 {
+        retries += 1;
+        assert!(retries < 1000, "the request never ends");
+    }
+    let last = account.send().await;
+    assert_eq!((last.status.as_u16(), last.is_replay()), (424, true));
+    assert_eq!(account.endings(), vec!["return"; retries + 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lack_of_credit_is_final_for_the_handler_and_for_the_recovery() {
+    for (times_out, first_status, late_status) in [(None, 402, 402), (Some("hold"), 502, 410)] {
+        let account = Account::new(MemoryStore::new(), Plan { is_out_of_credit: true, times_out, refusals: 0 });
+        assert_eq!(account.send().await.status, first_status);
+        sleep(Duration::from_secs(600)).await;
+        let late = account.send().await;
+        assert_eq!((late.status.as_u16(), late.is_replay()), (late_status, true));
+    }
+}
+
 #[test]
 fn a_crash_at_any_point_leaves_one_charge_and_no_open_hold() {
     let report = crash::test(|process| {
@@ -161,7 +189,7 @@ async fn if_nobody_retries_the_recovery_charges_a_finished_answer_and_returns_an
         (1, Some("generate"), "return", 410),
         (1, Some("charge"), "charge", 200),
     ] {
-        let account = Account::new(MemoryStore::new(), Plan { refusals, times_out: None });
+        let account = Account::new(MemoryStore::new(), Plan { refusals, ..Plan::default() });
         assert_eq!(account.send().await.status, 503);
         PLANS.lock().unwrap().get_mut(&account.name).unwrap().times_out = times_out;
         assert!(account.send().await.status.is_server_error());
