@@ -29,9 +29,9 @@ async fn buy(
     Json(show): Json<i64>,
 ) -> Result<Json<i64>, StepError<ApiError>> {
     let cents = attempt.decide("price", || price(&pool, show)).await?;
-    // The call can be repeated, so send `key` as the gateway's idempotency key.
+    // After a crash or an `Err`, the client's retry calls the gateway again, so send
+    // `key` as its idempotency key. Return a decline as `Ok(None)`.
     let charge = attempt.step("charge", |key| charge_card(key, cents)).await?;
-    // `charge_card` returns a decline as `Ok(None)`, because an `Err` is retried.
     let charge = charge.ok_or(StepError::Failed(ApiError::Declined))?;
     // This transaction commits exactly once.
     let ticket = attempt.commit("book", &pool, async |tx| book(tx, &charge).await);
