@@ -3,16 +3,29 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { mkdtemp, rm } from "node:fs/promises";
 import { createRequire } from "node:module";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
+import { after, before } from "node:test";
 
 const { PAYMENTS, CHROMIUM, MODULES } = process.env;
 const { chromium } = createRequire(`${MODULES}/`)("playwright-core");
 
-const running = new Set();
-process.on("exit", () => running.forEach((server) => server.kill("SIGKILL")));
+export const BOUND = { timeout: 120_000 };
 
-export const launch = ({ args = [], ...options } = {}) =>
+/** The buttons that start a payment. */
+export const PAYING = ["Pay", "50 at once", "Hang up", "Crash the server", "Never retry", "Refund it"];
+
+/**
+ * @param {number} width
+ * @param {number} height
+ * @returns {object} The settings of a browser with a touch screen.
+ */
+export const phone = (width, height) => ({ viewport: { width, height }, hasTouch: true, isMobile: true });
+
+const launch = ({ args = [], ...options } = {}) =>
   chromium.launch({
     ...options,
     executablePath: CHROMIUM,
@@ -28,21 +41,66 @@ export const launch = ({ args = [], ...options } = {}) =>
     ],
   });
 
+let browser;
+before(async () => {
+  browser = await launch();
+});
+after(() => browser?.close());
+
+/**
+ * Runs `check` on a server and a page of its own. The server's working directory is empty at first.
+ * @param {string[]} options
+ * @param {(page: Page, server: Server) => Promise<void>} check
+ * @param {object} [settings] The browser's settings.
+ */
+export async function on(options, check, settings) {
+  const folder = await mkdtemp(join(tmpdir(), "payments-page-"));
+  const server = new Server(folder);
+  let page;
+  try {
+    await server.start(options);
+    page = await Page.open(browser, server, settings);
+    await check(page, server);
+    page.assertNoFaults();
+  } finally {
+    await page?.context.close();
+    await server.kill();
+    await rm(folder, { recursive: true, force: true });
+  }
+}
+
+const running = new Set();
+process.on("exit", () => running.forEach((server) => server.kill("SIGKILL")));
+
 export class Server {
-  /** Starts the example on a free port, or on that of a server that is gone. */
-  static async start(options = [], address = "127.0.0.1:0") {
-    const server = new Server();
-    server.process = spawn(PAYMENTS, ["--listen", address, ...options], { stdio: ["ignore", "pipe", "inherit"] });
-    running.add(server.process);
-    const lines = createInterface({ input: server.process.stdout });
+  address = "127.0.0.1:0";
+
+  /** @param {string} folder The working directory. */
+  constructor(folder) {
+    this.folder = folder;
+  }
+
+  /**
+   * Starts the example on a free port, or on the same port again after `kill`.
+   * @param {string[]} options
+   */
+  async start(options) {
+    const settings = { cwd: this.folder, stdio: ["ignore", "pipe", "inherit"] };
+    this.process = spawn(resolve(PAYMENTS), ["--listen", this.address, ...options], settings);
+    running.add(this.process);
+    const lines = createInterface({ input: this.process.stdout });
     const [line] = await once(lines, "line");
-    server.address = line.replace("listening on http://", "");
+    this.address = line.replace("listening on http://", "");
     lines.on("line", () => {});
-    return server;
+  }
+
+  /** @returns {Promise<number[]>} The amount of each charge in the ledger, in cents. */
+  async amounts() {
+    return (await this.ledger()).map((charge) => charge.amount);
   }
 
   async ledger() {
-    return (await fetch(`http://${this.address}/v1/charges`)).json();
+    return (await fetch(`http://${this.address}/v1/charges`, { headers: { Connection: "close" } })).json();
   }
 
   async kill() {
@@ -55,6 +113,8 @@ export class Server {
 
 export class Page {
   #faults = [];
+  /** @type {Set<string>} The keys that the page has sent. */
+  keys = new Set();
 
   static async open(browser, server, settings = {}) {
     const page = new Page();
@@ -63,13 +123,15 @@ export class Page {
     page.context.on("request", (request) => {
       if (!request.url().startsWith(origin) && request.url() !== "data:,")
         page.#faults.push(`asked for ${request.url()}`);
+      const key = request.headers()["idempotency-key"];
+      if (key) page.keys.add(key);
     });
     page.tab = await page.context.newPage();
     page.tab.on("pageerror", (error) => page.#faults.push(`threw ${error}`));
     page.tab.on("console", (message) => {
       // Chromium itself notes each refusal and each lost connection, which are what the page is about.
       const isAnswer =
-        message.text().startsWith("Failed to load resource") && /\/(charges|crash|orders)$/.test(message.location().url);
+        message.text().startsWith("Failed to load resource") && /\/(v1\/.+|crash)$/.test(message.location().url);
       if (!isAnswer) page.#faults.push(`printed ${message.text()}`);
     });
     await page.tab.goto(origin);
@@ -78,7 +140,6 @@ export class Page {
 
   /** Presses a button, and returns what its card says at the end. */
   async press(name, options) {
-    await this.markOld();
     await this.button(name).click(options);
     return this.card();
   }
@@ -87,13 +148,51 @@ export class Page {
     return this.tab.getByRole("button", { name: new RegExp(`^${name}`) });
   }
 
-  markOld() {
-    return this.tab.evaluate(() => document.querySelector("#cards > li")?.setAttribute("data-old", ""));
+  /**
+   * @param {string} name
+   * @returns {Promise<{x: number, y: number}>} The middle of a button on the screen.
+   */
+  async middleOf(name) {
+    await this.button(name).scrollIntoViewIfNeeded();
+    const { x, y, width, height } = await this.button(name).boundingBox();
+    return { x: x + width / 2, y: y + height / 2 };
+  }
+
+  /** Waits until every card has finished. */
+  async idle() {
+    await this.tab.waitForFunction(() => !document.querySelector("#cards > li:not(.done)"), null, { timeout: 60_000 });
+  }
+
+  /** @returns {Promise<string>} The text below the fields. */
+  hint() {
+    return this.tab.evaluate(() => document.getElementById("hint")?.textContent ?? "");
+  }
+
+  /** Lets the server handle the next payment request, and then breaks its connection. */
+  async dropNextResponse() {
+    let isDropped = false;
+    await this.tab.route("**/v1/charges", async (route) => {
+      if (isDropped || route.request().method() !== "POST") return route.fallback();
+      isDropped = true;
+      await route.fetch();
+      await route.abort("connectionreset");
+    });
+  }
+
+  /** @returns {Promise<() => void>} Makes the ledger unreachable for the page, until the result is called. */
+  async hideLedger() {
+    let isHidden = true;
+    await this.tab.route("**/v1/charges", (route) =>
+      isHidden && route.request().method() === "GET" ? route.abort() : route.fallback(),
+    );
+    return () => {
+      isHidden = false;
+    };
   }
 
   /** The sums with the layer and, if it was compared, without; and everything that can be read. */
   async card() {
-    const card = this.tab.locator("#cards > li:first-child.done:not([data-old])");
+    const card = this.tab.locator("#cards > li:first-child.done");
     await card.waitFor({ timeout: 60_000 });
     const isInView = () => {
       const { top, bottom } = document.querySelector("#cards .sum").getBoundingClientRect();
@@ -110,8 +209,7 @@ export class Page {
       .evaluateAll((rows) => rows.map((row) => Array.from(row.cells, (cell) => cell.textContent).join(" ")));
   }
 
-  async close() {
-    await this.context.close();
+  assertNoFaults() {
     assert.deepEqual(this.#faults, []);
   }
 }

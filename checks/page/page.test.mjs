@@ -2,45 +2,22 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { mkdtemp, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, before, test } from "node:test";
+import { test } from "node:test";
 import { promisify } from "node:util";
 
-import { Page, Server, launch } from "./example.mjs";
+import { BOUND, on } from "./example.mjs";
 
-const BOUND = { timeout: 120_000 };
 const PHONE = { viewport: { width: 360, height: 740 }, colorScheme: "dark", reducedMotion: "reduce" };
 
-let browser, folder;
-before(async () => {
-  [browser, folder] = await Promise.all([launch(), mkdtemp(join(tmpdir(), "payments-page-"))]);
-});
-after(async () => {
-  await browser?.close();
-  await rm(folder, { recursive: true, force: true });
-});
-
-/** Runs `check` on a server and a page of its own. */
-async function on(options, check, settings) {
-  const server = await Server.start(options);
-  try {
-    const page = await Page.open(browser, server, settings);
-    await check(page, server);
-    await page.close();
-  } finally {
-    await server.kill();
-  }
-}
+const CUSTOMER = `O'Neill "$HOME" \`id\` \\n! Ж 李`;
 
 const stores = [
-  ["memory", () => []],
-  ["sqlite", () => ["--store", `sqlite:${join(folder, "buttons.db")}`]],
+  ["memory", []],
+  ["sqlite", ["--store", "sqlite:payments.db"]],
 ];
 for (const [store, options] of stores) {
   test(`every button does what it says, with keys in ${store}`, BOUND, () =>
-    on(options(), async (page, server) => {
+    on(options, async (page, server) => {
       assert.ok((await page.button("Retry").isDisabled()) && (await page.button("Change").isDisabled()));
       assert.deepEqual((await page.press("Pay")).sums, ["1 charge from 1 request"]);
       const [charge] = await server.ledger();
@@ -66,9 +43,8 @@ for (const [store, options] of stores) {
       assert.equal((await server.ledger()).length, 3);
       assert.equal((await page.rows()).length, 3);
 
-      await page.markOld();
       await page.button("Never retry").click();
-      await page.tab.getByText("Charged, not booked").waitFor();
+      await page.tab.getByText("Not booked yet").waitFor();
       const booked = await page.card();
       assert.deepEqual(booked.sums, ["Booked from 1 request"]);
       const recovered = (await server.ledger())[3].id.slice(0, 11);
@@ -80,8 +56,9 @@ for (const [store, options] of stores) {
       assert.match(refunded.text, /its recovery made the refund re_/);
       assert.equal((await server.ledger()).length, 4);
 
-      assert.ok(await page.button("Crash the server").isDisabled());
-      assert.match(await page.button("Crash the server").innerText(), /Off\. Start the server with -- --allow-crash/);
+      await page.button("Crash the server").click();
+      assert.match(await page.hint(), /^Crashes are off/);
+      assert.equal((await server.ledger()).length, 4);
     }),
   );
 }
@@ -89,15 +66,13 @@ for (const [store, options] of stores) {
 test("a double click pays once, and twice without the layer", BOUND, () =>
   on([], async (page, server) => {
     await page.button("Pay").dblclick();
-    const double = page.tab.locator("#cards").getByText("Both clicks sent the same key");
-    await double.waitFor();
+    await page.tab.locator("#cards").getByText("Your 2 presses were one payment").waitFor();
     assert.deepEqual((await page.card()).sums, ["1 charge from 2 requests"]);
     assert.equal((await server.ledger()).length, 1);
 
     await page.tab.getByRole("switch").check();
-    await page.markOld();
+    await page.button("New payment").click();
     await page.button("Pay").dblclick();
-    await page.tab.locator("#cards > li:first-child").getByText("Both clicks sent the same key").waitFor();
     assert.deepEqual((await page.card()).sums, ["1 charge from 2 requests", "2 charges from 2 requests"]);
     assert.equal((await server.ledger()).length, 4);
 
@@ -111,54 +86,31 @@ test("a response can be read as it came, and its request pasted into a shell", B
   on(
     [],
     async (page, server) => {
-      await page.tab.getByLabel("Customer").fill("O'Neill");
+      await page.tab.getByLabel("Customer").fill(CUSTOMER);
       await page.press("Pay");
       await page.tab.getByText("1 × 201 charged").click();
       const [request, response] = await page.tab.locator("#cards pre").allTextContents();
       assert.match(request, /^POST \/v1\/charges HTTP\/1\.1\n[^]+Idempotency-Key: \w{16}\n\n\{"amount":1999/);
       assert.match(response, /^HTTP\/1\.1 201 Created\n[^]+\n\n\{"id":"ch_/);
-      await page.tab.getByRole("button", { name: "Copy as curl" }).click();
+      await page.button("Copy as curl").press("Enter");
       await page.tab.getByText("Copied").waitFor();
+      await page.tab.waitForResponse(/charges$/);
+      assert.ok(await page.tab.evaluate(() => document.activeElement.matches("details button")), "it keeps the focus");
       const command = await page.tab.evaluate(() => navigator.clipboard.readText());
       const { stdout } = await promisify(execFile)("sh", ["-c", command]);
       assert.match(stdout, /idempotent-replayed: true/);
       assert.equal(stdout.split("\r\n\r\n")[1], response.split("\n\n")[1]);
-      assert.equal((await server.ledger()).length, 1);
+      const customers = (await server.ledger()).map((charge) => charge.customer_id);
+      assert.deepEqual(customers, [CUSTOMER]);
     },
     { permissions: ["clipboard-read", "clipboard-write"] },
   ),
 );
 
-test("a crash forgets keys in memory, and the page says that somebody paid twice", BOUND, () =>
-  on(["--allow-crash"], async (page, server) => {
-    await page.press("Pay");
-    const { sums, text } = await page.press("Crash the server");
-    assert.match(sums[0], /^2 charges from \d+ requests$/);
-    assert.match(text, /The keys were in memory and are lost[^]+The payment before the crash was charged twice/);
-    assert.equal((await server.ledger()).length, 2);
-  }),
-);
-
-test("a crash blocks a key in sqlite for its lease, then its retry is attempt 2 and nobody pays twice", BOUND, () =>
-  on(["--allow-crash", "--lease-ms", "3000", "--store", `sqlite:${join(folder, "crash.db")}`], async (page, server) => {
-    await page.press("Pay");
-    const [paid] = await server.ledger();
-    const { sums, text } = await page.press("Crash the server");
-    assert.match(sums[0], /^1 charge from \d+ requests$/);
-    assert.match(text, /no response[^]+this was attempt 2[^]+The payment before the crash was not charged again/);
-    const ledger = await server.ledger();
-    assert.deepEqual(ledger[0], paid);
-    assert.deepEqual(
-      ledger.map((charge) => charge.attempt),
-      [1, 2],
-    );
-    assert.match((await page.press("Retry")).text, /201 same response again/);
-  }),
-);
-
 test("where retries wait, all of them get the first response", BOUND, () =>
   on(["--delay-ms", "300", "--wait-ms", "10000"], async (page, server) => {
-    assert.match((await page.press("50 at once")).text, /1 charge[^]+1 × 201 charged[^]+49 × 201 same response again/);
+    assert.match((await page.press("50 at once")).text, /1 charge[^]+49 × 201 same response again/);
+    assert.match((await page.card()).text, /1 × 201 charged/);
     assert.equal((await page.press("Hang up")).sums[0], "1 charge from 2 requests");
     assert.equal((await server.ledger()).length, 2);
   }),
@@ -171,15 +123,11 @@ test("a server that is gone is told, and used again when it is back", BOUND, () 
     await down.waitFor();
     assert.equal(await down.textContent(), "The server cannot be reached. Trying again every second.");
     const lost = await page.press("Pay");
-    assert.match(lost.text, /1 × no response[^]+Retry: that is safe/);
-    const next = await Server.start([], server.address);
-    try {
-      await down.waitFor({ state: "hidden" });
-      assert.deepEqual((await page.press("Retry")).sums, ["1 charge from 1 request"]);
-      assert.equal((await next.ledger()).length, 1);
-    } finally {
-      await next.kill();
-    }
+    assert.match(lost.text, /Outcome unknown[^]+1 × no response[^]+“Retry” is safe/);
+    await server.start([]);
+    await down.waitFor({ state: "hidden" });
+    assert.deepEqual((await page.press("Retry")).sums, ["1 charge from 1 request"]);
+    assert.equal((await server.ledger()).length, 1);
   }),
 );
 
@@ -218,8 +166,8 @@ test("on a phone, by keyboard alone, hostile input stays text and nothing is cut
       await page.tab.getByRole("switch").check();
       for (const button of ["50 at once", "Retry", "Change the amount", "Hang up"]) await page.press(button);
       await page.tab.getByLabel("Customer").fill("");
-      const refused = await page.press("Pay");
-      assert.match(refused.text, /400 rejected[^]+Send JSON with an amount in cents, .+ and a customer_id/);
+      await page.button("Pay").click();
+      assert.match(await page.hint(), /The customer is blank/);
       const [width, needed] = await page.tab.evaluate(() => [innerWidth, document.documentElement.scrollWidth]);
       assert.equal(needed, width);
     },

@@ -47,14 +47,16 @@ impl Order {
     pub(crate) const INVALID: Problem = Problem(
         StatusCode::BAD_REQUEST,
         Outcome::NothingDone,
-        "Send JSON with an amount in cents, a currency such as \"EUR\", and a customer_id of 1 to 64 bytes.",
+        "Send JSON with an amount of 1 to 4294967295 cents, a currency such as \"EUR\", and a customer_id that is not \
+         blank and has at most 64 bytes.",
     );
 
     pub(crate) fn is_valid(&self) -> bool {
         self.amount > 0
             && self.currency.len() == 3
             && self.currency.bytes().all(|letter| letter.is_ascii_alphabetic())
-            && (1..=64).contains(&self.customer_id.len())
+            && !self.customer_id.trim().is_empty()
+            && self.customer_id.len() <= 64
     }
 }
 
@@ -68,12 +70,15 @@ pub(crate) struct Charge {
     pub(crate) created_at: u64,
     /// 1 for the first run of a key, 2 if that was interrupted, and `null` for a charge without a key.
     attempt: Option<u32>,
+    /// The ID of the request that made this charge, if that request had one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_id: Option<String>,
 }
 
 impl Charge {
-    pub(crate) fn new(id: String, order: Order, attempt: Option<&Attempt>) -> Self {
+    pub(crate) fn new(id: String, order: Order, attempt: Option<&Attempt>, request_id: Option<String>) -> Self {
         let created_at = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
-        Self { id, order, created_at, attempt: attempt.map(Attempt::number) }
+        Self { id, order, created_at, attempt: attempt.map(Attempt::number), request_id }
     }
 }
 
@@ -90,7 +95,8 @@ pub(crate) async fn create(
     // `attempt.is_rerun()`, look the charge up at the gateway first.
     sleep(shop.delay.max(requested_delay(&headers))).await;
 
-    let charge = Charge::new(format!("ch_{}", Uuid::new_v4().simple()), order, attempt.as_ref());
+    let id = format!("ch_{}", Uuid::new_v4().simple());
+    let charge = Charge::new(id, order, attempt.as_ref(), request_id(&headers));
     shop.ledger.insert(&charge, attempt.as_ref()).await?;
     Ok((StatusCode::CREATED, [(header::LOCATION, format!("/v1/charges/{}", charge.id))], Json(charge)))
 }
@@ -99,6 +105,12 @@ pub(crate) async fn create(
 fn requested_delay(headers: &HeaderMap) -> Duration {
     let millis = headers.get("demo-delay-ms").and_then(|value| value.to_str().ok()?.parse().ok());
     Duration::from_millis(millis.unwrap_or(0).min(5000))
+}
+
+/// The page labels its requests with this header, so that it finds their charges in the ledger even without a response.
+pub(crate) fn request_id(headers: &HeaderMap) -> Option<String> {
+    let id = headers.get("demo-request-id")?.to_str().ok()?;
+    Some(id.chars().take(64).collect())
 }
 
 /// Lists all charges, oldest first.

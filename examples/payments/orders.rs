@@ -20,7 +20,7 @@ use tower_idempotency::{
 };
 
 use crate::{
-    charges::{Charge, Order, Problem, Shop},
+    charges::{Charge, Order, Problem, Shop, request_id},
     ledger::SoldOut,
 };
 
@@ -36,6 +36,8 @@ struct Purchase {
     /// Stands for a last seat that another customer takes while the order is interrupted.
     #[serde(default)]
     refund_if_interrupted: bool,
+    /// Comes from a header. It is saved with the purchase, because the recovery has no request to read it from.
+    request_id: Option<String>,
 }
 
 pub(crate) fn routes<S: Store>(layer: IdempotencyLayer<S>, shop: &Shop) -> Router<Shop> {
@@ -59,8 +61,11 @@ async fn create(
     headers: HeaderMap,
     purchase: Result<Json<Purchase>, JsonRejection>,
 ) -> Result<Response, StepError<Problem>> {
-    let check =
-        async || purchase.ok().filter(|purchase| purchase.order.is_valid()).map(|it| it.0).ok_or(Order::INVALID);
+    let request_id = request_id(&headers);
+    let check = async || match purchase {
+        Ok(Json(purchase)) if purchase.order.is_valid() => Ok(Purchase { request_id, ..purchase }),
+        _ => Err(Order::INVALID),
+    };
     let purchase = attempt.decide("order", check).await?;
     fulfil(shop, attempt, purchase, headers.contains_key("demo-crash")).await
 }
@@ -76,7 +81,8 @@ async fn fulfil(
     assert!(!crashes, "the handler crashes after the charge, as the request asks");
 
     let is_sold_out = purchase.refund_if_interrupted && attempt.is_rerun();
-    match shop.ledger.book(&attempt, Charge::new(id, purchase.order, Some(&attempt)), is_sold_out).await? {
+    let charge = Charge::new(id, purchase.order, Some(&attempt), purchase.request_id);
+    match shop.ledger.book(&attempt, charge, is_sold_out).await? {
         Ok(charge) => Ok((StatusCode::CREATED, Json(charge)).into_response()),
         Err(SoldOut) => {
             let refund = attempt.step("refund", |key| gateway("re", key)).await?;

@@ -13,6 +13,19 @@ use uuid::Uuid;
 
 use crate::{charges::Shop, options::Options};
 
+/// The page's JavaScript modules, each with its path.
+const SCRIPTS: [(&str, &str); 9] = [
+    ("/actions.js", include_str!("page/actions.js")),
+    ("/card.js", include_str!("page/card.js")),
+    ("/element.js", include_str!("page/element.js")),
+    ("/input.js", include_str!("page/input.js")),
+    ("/ledger.js", include_str!("page/ledger.js")),
+    ("/page.js", include_str!("page/page.js")),
+    ("/payment.js", include_str!("page/payment.js")),
+    ("/request.js", include_str!("page/request.js")),
+    ("/words.js", include_str!("page/words.js")),
+];
+
 /// The text that is printed at the start, with a new key each time.
 pub(crate) fn greeting(options: &Options, address: SocketAddr) -> String {
     let quote = quote(options);
@@ -53,13 +66,14 @@ pub(crate) fn routes(options: &Options, address: SocketAddr) -> Result<Router<Sh
         let headers = [(header::CONTENT_TYPE, media_type), (header::CONTENT_SECURITY_POLICY, policy)];
         get(async move || (headers, text).into_response())
     };
-    let html = include_str!("page/index.html").replace("{crash}", if options.allow_crash { "" } else { "disabled" });
+    let html = include_str!("page/index.html").replace("{crash}", if options.allow_crash { "on" } else { "off" });
     let html = html.replace("{quote}", quote(options));
-    let routes = Router::new()
+    let mut routes = Router::new()
         .route("/", file("text/html; charset=utf-8", html))
-        .route("/style.css", file("text/css; charset=utf-8", include_str!("page/style.css").to_owned()))
-        .route("/page.js", file("text/javascript; charset=utf-8", include_str!("page/page.js").to_owned()))
-        .route("/card.js", file("text/javascript; charset=utf-8", include_str!("page/card.js").to_owned()));
+        .route("/style.css", file("text/css; charset=utf-8", include_str!("page/style.css").to_owned()));
+    for (path, script) in SCRIPTS {
+        routes = routes.route(path, file("text/javascript; charset=utf-8", script.to_owned()));
+    }
     match options.allow_crash {
         false => Ok(routes),
         true if address.ip().is_loopback() => {

@@ -1,165 +1,222 @@
-// One press of a button: its requests, their responses, and how many charges they made.
+// A card shows the requests that one button sent for one payment. Its headlines and sentences come from `words.js`.
 
-/** Creates an element. Text stays text, whatever is in it. */
-export function element(tag, properties = {}, content = []) {
-  const made = Object.assign(document.createElement(tag), properties);
-  made.append(...[content].flat());
-  return made;
-}
+import { element, setChildren, setText } from "./element.js";
+import { formatAmount } from "./input.js";
+import { counted, ledger } from "./ledger.js";
+import { isOrder, noteCharge, randomId, update } from "./payment.js";
+import { asCurl, asHttp, send } from "./request.js";
+import { explain, headline } from "./words.js";
 
-/** How many cards stay on the page. */
-const KEPT = 10;
+/**
+ * @typedef {import("./request.js").Exchange} Exchange
+ * @typedef {import("./request.js").SendOptions} SendOptions
+ */
 
 const MEANINGS = { charged: "charged", replayed: "same response again", running: "still running", failed: "rejected" };
 
-/** Every charge that a response has named so far. */
-const known = new Set();
-
 export class Card {
-  /** How many requests were sent to the route with the layer. */
-  sent = 0;
+  /** How often the visitor has pressed the button for this card. */
+  presses = 0;
+  /** The labels of this card's requests. */
+  requestIds = [randomId()];
+  /** @type {"not-charged" | "crash-not-allowed" | "crash-not-confirmed" | "order-lost" | undefined} */
+  obstacle;
+  /** @type {string[] | undefined} The IDs in the ledger when the server agreed to crash. */
+  chargesBeforeCrash;
+  node = element("li");
+  #title;
+  #heading = element("h3");
   #words = element("div", { className: "words" });
-  #card = element("li");
-  #lanes;
+  #runningActions = 0;
+  #ledgerMark = ledger.mark();
 
-  /** With `compare`, each request is also sent to the route without the layer. */
-  constructor(title, compare = false, path = "/v1/charges") {
-    this.#lanes = [{ path, title: "With the layer" }];
-    if (compare) this.#lanes.push({ path: "/v1/unguarded/charges", title: "Without the layer" });
-    for (const lane of this.#lanes)
-      Object.assign(lane, { sent: 0, charges: 0, responses: [], section: element("section") });
-    const sections = this.#lanes.map(({ section }) => section);
-    this.#card.append(element("h3", {}, title), element("div", { className: "lanes" }, sections), this.#words);
-    const cards = document.getElementById("cards");
-    cards.prepend(this.#card);
-    while (cards.children.length > KEPT) cards.lastChild.remove();
-    this.say("…");
+  /**
+   * @param {string} button The button's name.
+   * @param {string} title
+   * @param {import("./payment.js").Payment} payment
+   * @param {{compare: boolean}} options With `compare`, each charge is also sent to the route without the layer.
+   */
+  constructor(button, title, payment, { compare }) {
+    this.button = button;
+    this.payment = payment;
+    this.compare = compare;
+    /** The amount that this card sends, in cents. */
+    this.amount = payment.amount;
+    this.#title = title;
+    this.guarded = new Lane(isOrder(payment) ? "/v1/orders" : "/v1/charges", { hasLayer: true });
+    this.lanes = [this.guarded];
+    if (compare && !isOrder(payment)) this.lanes.push(new Lane("/v1/unguarded/charges", { hasLayer: false }));
+    const sections = this.lanes.map((lane) => lane.node);
+    this.node.append(this.#heading, element("div", { className: "lanes" }, sections), this.#words);
   }
 
-  /** Sends a request for a payment, and returns the response from behind the layer. */
-  async send(payment, options) {
-    this.sent += 1;
-    const [guarded] = await Promise.all(this.#lanes.map((lane) => sendIn(lane, payment, options)));
-    return guarded;
+  /** @returns {boolean} */
+  get isRunning() {
+    return this.#runningActions > 0;
   }
 
-  /** Retries, for a minute at most, until the payment has a final response. */
-  async sendUntilDone(payment) {
-    const deadline = performance.now() + 60_000;
-    for (;;) {
-      const response = await this.send(payment);
-      const isFinal = response.kind !== "running" && response.status < 500;
-      if (isFinal || performance.now() > deadline) return response;
-      await new Promise((done) => setTimeout(done, 500));
-    }
+  /** @returns {boolean} Whether the ledger has been read since this card's last response. */
+  get isLedgerCurrent() {
+    return ledger.wasReadSince(this.#ledgerMark);
   }
 
-  /** Shows this in place of the number of charges, which the responses do not tell after a crash. */
-  headline(text) {
-    this.#card.querySelector(".sum b").textContent = text;
-  }
-
-  /** Shows these words below the responses, in place of earlier ones, and scrolls to the card if it is out of view. */
-  say(...words) {
-    this.#words.replaceChildren(...words.filter(Boolean).map((text) => element("p", {}, text)));
-    this.#card.scrollIntoView({ block: "nearest" });
-  }
-
-  end(...words) {
-    this.say(...words);
-    this.#card.classList.add("done");
-    const told = this.#card.querySelectorAll("h4, .sum, .words p");
+  /**
+   * Runs an action, reads the ledger, and shows the result.
+   * @param {(card: Card) => Promise<void>} action
+   */
+  async run(action) {
+    this.#runningActions += 1;
+    this.show();
+    await action(this);
+    this.#ledgerMark = ledger.mark();
+    await ledger.refresh();
+    this.#runningActions -= 1;
+    this.show();
+    if (this.isRunning) return;
+    const told = this.node.querySelectorAll("h4, .sum, .words p");
     document.getElementById("news").textContent = Array.from(told, (part) => part.textContent).join(". ");
   }
-}
 
-async function sendIn(lane, payment, options) {
-  lane.sent += 1;
-  show(lane);
-  const response = await exchange(lane.path, payment, options);
-  if (response.charge && !known.has(response.charge)) lane.charges += 1;
-  known.add(response.charge);
-  lane.responses.push(response);
-  show(lane);
-  return response;
-}
+  /**
+   * Sends one request in each lane.
+   * @param {SendOptions} [options]
+   */
+  async send(options) {
+    await Promise.all(this.lanes.map((lane) => this.sendIn(lane, options)));
+  }
 
-/** Sends one request. `delay` asks for a charge that takes so many milliseconds, and `crash` for a crash. */
-async function exchange(path, { key, amount, customer, refund }, { delay, crash, signal } = {}) {
-  const { quote } = document.body.dataset;
-  const headers = { "Content-Type": "application/json", "Idempotency-Key": quote + key + quote };
-  if (delay) headers["Demo-Delay-Ms"] = String(delay);
-  if (crash) headers["Demo-Crash"] = "yes";
-  const body = JSON.stringify({ amount, currency: "EUR", customer_id: customer, refund_if_interrupted: refund });
-  const sent = { path, headers, body };
-  try {
-    const response = await fetch(path, { method: "POST", headers, body, signal });
-    const text = await response.text();
-    const { id, attempt, detail } = JSON.parse(text);
-    const raw = message(`HTTP/1.1 ${response.status} ${response.statusText}`, response.headers, text);
-    const isUnknown = response.status === 409 && text.includes("outcome-unknown");
-    const kind = isUnknown ? "failed" : kindOf(response);
-    return { kind, isUnknown, status: response.status, charge: id, attempt, detail, sent, raw };
-  } catch {
-    return {
-      kind: "failed",
-      sent,
-      raw: signal?.aborted ? "You hung up." : "The connection broke before a response came.",
-    };
+  /**
+   * @param {Lane} lane
+   * @param {SendOptions} [options]
+   * @returns {Promise<Exchange>}
+   */
+  async sendIn(lane, options) {
+    const { payment } = this;
+    const [requestId] = this.requestIds;
+    if (!payment.requestIds.includes(requestId)) update(payment, { requestIds: [...payment.requestIds, requestId] });
+    lane.sent += 1;
+    this.show();
+
+    const exchange = await send(lane.path, payment, requestId, options);
+    lane.add(exchange);
+    this.#ledgerMark = ledger.mark();
+    if (lane.hasLayer) {
+      if (exchange.chargeId) noteCharge(payment, exchange.chargeId);
+      if (exchange.refundId) update(payment, { refundId: exchange.refundId });
+      if (exchange.isFinal) update(payment, { isSettled: true });
+    }
+    this.show();
+    return exchange;
+  }
+
+  /** Brings the card up to date with its responses and the ledger. */
+  show() {
+    const request = `${this.#title}: ${formatAmount(this.amount)} EUR for `;
+    setChildren(this.#heading, [element("span", {}, request), element("bdi", {}, this.payment.customer)]);
+    const made = ledger.madeBy(this.requestIds);
+    for (const lane of this.lanes) {
+      lane.charges = made.filter((charge) => (charge.attempt !== null) === lane.hasLayer);
+      if (lane.charges.length > 0) lane.hasCharged = true;
+      lane.show(headline(this, lane));
+    }
+    setChildren(this.#words, explain(this).map(paragraph));
+    this.node.classList.toggle("done", !this.isRunning);
   }
 }
 
-function kindOf({ status, headers }) {
-  if (status === 201) return headers.has("Idempotent-Replayed") ? "replayed" : "charged";
-  return status === 409 ? "running" : "failed";
+/** The requests of a card that went to one route, with or without the layer. */
+export class Lane {
+  sent = 0;
+  /** @type {Exchange[]} */
+  exchanges = [];
+  /** @type {import("./ledger.js").Charge[]} What the ledger shows for these requests. */
+  charges = [];
+  /** Whether these requests have made a charge, even if the ledger has lost it since. */
+  hasCharged = false;
+  #headline = element("b");
+  #requests = element("span");
+  #dots = element("div", { className: "dots" });
+  /** @type {Map<string, {count: number, summary: HTMLElement}>} */
+  #groups = new Map();
+
+  /**
+   * @param {string} path
+   * @param {{hasLayer: boolean}} options
+   */
+  constructor(path, { hasLayer }) {
+    this.path = path;
+    this.hasLayer = hasLayer;
+    this.node = element("section", {}, [
+      element("h4", {}, hasLayer ? "With the layer" : "Without the layer"),
+      element("p", { className: "sum" }, [this.#headline, this.#requests]),
+      this.#dots,
+    ]);
+  }
+
+  /**
+   * Counts an exchange with those that ended alike. Groups are only appended, so they keep their order and focus.
+   * @param {Exchange} exchange
+   */
+  add(exchange) {
+    this.exchanges.push(exchange);
+    if (exchange.kind === "charged") this.hasCharged = true;
+    const title = titleOf(exchange);
+    if (!this.#groups.has(title)) {
+      const summary = element("summary");
+      this.#groups.set(title, { count: 0, summary });
+      this.node.append(details(summary, exchange));
+    }
+    const group = this.#groups.get(title);
+    group.count += 1;
+    group.summary.textContent = `${group.count} × ${title}`;
+  }
+
+  /** @param {string} text The headline. */
+  show(text) {
+    setText(this.#headline, text);
+    setText(this.#requests, this.sent === 0 ? "" : ` from ${counted(this.sent, "request")}`);
+    const dot = (_, at) => element("i", { className: this.exchanges[at]?.kind ?? "" });
+    setChildren(this.#dots, Array.from({ length: this.sent }, dot));
+  }
 }
 
-function show({ title, sent, charges, responses, section }) {
-  const requests = sent === 1 ? "1 request" : `${sent} requests`;
-  const made = charges === 0 ? "No new charge" : charges === 1 ? "1 charge" : `${charges} charges`;
-  const dots = Array.from({ length: sent }, (_, at) => element("i", { className: responses[at]?.kind ?? "" }));
-  // The charge comes first, even if another response was faster.
-  const ordered = responses.toSorted((one, other) => (other.kind === "charged") - (one.kind === "charged"));
-  const alike = Map.groupBy(ordered, ({ kind, status }) => `${kind} ${status}`);
-  section.replaceChildren(
-    element("h4", {}, title),
-    element("p", { className: "sum" }, [element("b", {}, responses.length < sent ? "…" : made), ` from ${requests}`]),
-    element("div", { className: "dots" }, dots),
-    ...Array.from(alike.values(), details),
-  );
+/**
+ * @param {Exchange} exchange
+ * @returns {string}
+ */
+function titleOf({ kind, status, refundId }) {
+  if (!status) return "no response";
+  if (refundId) return `${status} refunded`;
+  return status === 500 ? "500 interrupted" : `${status} ${MEANINGS[kind]}`;
 }
 
-/** The raw messages of one exchange, for all that ended alike. */
-function details(responses) {
-  const [{ kind, status, sent, raw }] = responses;
-  const title = status ? `${status} ${status === 500 ? "interrupted" : MEANINGS[kind]}` : "no response";
-  const copy = element("button", { type: "button" }, "Copy as curl");
+/**
+ * @param {string | {command: string}} sentence
+ * @returns {HTMLElement}
+ */
+function paragraph(sentence) {
+  if (typeof sentence === "string") return element("p", {}, sentence);
+  return element("p", {}, element("code", {}, sentence.command));
+}
+
+/**
+ * @param {HTMLElement} summary
+ * @param {Exchange} exchange
+ * @returns {HTMLElement} The raw messages of an exchange.
+ */
+function details(summary, { kind, sent, raw }) {
+  const copy = element("button", { type: "button", ariaLive: "polite" }, "Copy as curl");
+  const fallback = element("div");
   copy.addEventListener("click", async () => {
-    const command = curl(sent);
-    // Only secure pages can use the clipboard. On other pages, the command is shown instead.
-    const isCopied = await navigator.clipboard?.writeText(command).then(
-      () => true,
-      () => false,
-    );
-    copy.replaceWith(isCopied ? "Copied" : element("pre", {}, command));
+    try {
+      await navigator.clipboard.writeText(asCurl(sent));
+      copy.textContent = "Copied";
+    } catch {
+      // Only secure pages can use the clipboard. On other pages, the command is shown instead.
+      setChildren(fallback, [element("pre", {}, asCurl(sent))]);
+    }
   });
-  return element("details", { className: kind }, [
-    element("summary", {}, `${responses.length} × ${title}`),
-    element(
-      "pre",
-      {},
-      message(`POST ${sent.path} HTTP/1.1`, Object.entries({ Host: location.host, ...sent.headers }), sent.body),
-    ),
-    element("pre", {}, raw),
-    copy,
-  ]);
-}
-
-const message = (start, headers, body) =>
-  [start, ...Array.from(headers, ([name, value]) => `${name}: ${value}`), "", body].join("\n");
-
-function curl({ path, headers, body }) {
-  const quoted = (text) => `'${text.replaceAll("'", `'\\''`)}'`;
-  const lines = Object.entries(headers).map(([name, value]) => `-H ${quoted(`${name}: ${value}`)}`);
-  return ["curl -i", quoted(new URL(path, location).href), ...lines, "-d", quoted(body)].join(" ");
+  copy.addEventListener("blur", () => setText(copy, "Copy as curl"));
+  const messages = [element("pre", {}, asHttp(sent)), element("pre", {}, raw)];
+  return element("details", { className: kind }, [summary, ...messages, copy, fallback]);
 }

@@ -52,6 +52,19 @@ fn a_charge_is_at_its_location() {
 }
 
 #[test]
+fn the_ledger_names_the_request_that_made_a_charge_and_not_its_retry() {
+    let example = Example::start(&[]);
+    for route in ["POST /v1/charges", "POST /v1/orders"] {
+        for request_id in ["first", "retry"] {
+            let lines = format!("demo-request-id: {request_id}\r\nidempotency-key: a\r\n{JSON}");
+            assert_eq!(example.send(route, &lines, &charge(5)).status, 201);
+        }
+    }
+    let request_ids: Vec<_> = example.ledger().iter().map(|charge| charge["request_id"].clone()).collect();
+    assert_eq!(request_ids, ["first", "first"]);
+}
+
+#[test]
 fn options_choose_a_profile_and_require_a_key() {
     let ietf = Example::start(&["--profile=ietf", "--require-key"]);
     assert_eq!([None, Some("a"), Some("\"a\"")].map(|key| ietf.charge(key, 1).status), [400, 400, 201]);
@@ -117,6 +130,7 @@ fn bad_input_is_refused_in_plain_words_and_does_not_use_the_key_up() {
         body(json!(-1), "eur", "c"),
         body(json!(1), "euro", "c"),
         body(json!(1), "eur", ""),
+        body(json!(1), "eur", " "),
     ] {
         let answer = example.send("POST /v1/charges", &format!("idempotency-key: a\r\n{JSON}"), &body);
         assert_eq!((answer.status, answer.header("content-type")), (400, Some("application/problem+json")));
@@ -132,8 +146,15 @@ fn the_page_runs_its_own_scripts_only_and_asks_nobody_else() {
     for (path, media_type) in [
         ("/", "text/html"),
         ("/style.css", "text/css"),
-        ("/page.js", "text/javascript"),
+        ("/actions.js", "text/javascript"),
         ("/card.js", "text/javascript"),
+        ("/element.js", "text/javascript"),
+        ("/input.js", "text/javascript"),
+        ("/ledger.js", "text/javascript"),
+        ("/page.js", "text/javascript"),
+        ("/payment.js", "text/javascript"),
+        ("/request.js", "text/javascript"),
+        ("/words.js", "text/javascript"),
     ] {
         let file = example.get(path);
         assert_eq!((file.status, file.header("content-type")), (200, Some(&*format!("{media_type}; charset=utf-8"))));
