@@ -1,6 +1,6 @@
 // A card shows the requests that one button sent for one payment. Its headlines and sentences come from `words.js`.
 
-import { element, setChildren, setText } from "./element.js";
+import { byId, element, setChildren, setText } from "./element.js";
 import { formatAmount } from "./input.js";
 import { counted, ledger } from "./ledger.js";
 import { isOrder, noteCharge, randomId, update } from "./payment.js";
@@ -74,7 +74,7 @@ export class Card {
     this.show();
     if (this.isRunning) return;
     const told = this.node.querySelectorAll("h4, .sum, .words p");
-    document.getElementById("news").textContent = Array.from(told, (part) => part.textContent).join(". ");
+    byId("news").textContent = Array.from(told, (part) => part.textContent).join(". ");
   }
 
   /**
@@ -161,12 +161,12 @@ export class Lane {
     this.exchanges.push(exchange);
     if (exchange.kind === "charged") this.hasCharged = true;
     const title = titleOf(exchange);
-    if (!this.#groups.has(title)) {
-      const summary = element("summary");
-      this.#groups.set(title, { count: 0, summary });
-      this.node.append(details(summary, exchange));
+    let group = this.#groups.get(title);
+    if (!group) {
+      group = { count: 0, summary: element("summary") };
+      this.#groups.set(title, group);
+      this.node.append(details(group.summary, exchange));
     }
-    const group = this.#groups.get(title);
     group.count += 1;
     group.summary.textContent = `${group.count} × ${title}`;
   }
@@ -175,8 +175,9 @@ export class Lane {
   show(text) {
     setText(this.#headline, text);
     setText(this.#requests, this.sent === 0 ? "" : ` from ${counted(this.sent, "request")}`);
-    const dot = (_, at) => element("i", { className: this.exchanges[at]?.kind ?? "" });
-    setChildren(this.#dots, Array.from({ length: this.sent }, dot));
+    const kinds = Array.from({ length: this.sent }, (_, at) => this.exchanges[at]?.kind ?? "");
+    const dots = kinds.map((className) => element("i", { className }));
+    setChildren(this.#dots, dots);
   }
 }
 

@@ -13,6 +13,14 @@ export function element(tag, properties = {}, content = []) {
 }
 
 /**
+ * @param {string} id The ID of an element in `index.html`.
+ * @returns {HTMLElement}
+ */
+export function byId(id) {
+  return /** @type {HTMLElement} */ (document.getElementById(id));
+}
+
+/**
  * Sets an element's text only if it differs, because a write clears the selection and is announced by screen readers.
  * @param {Element} target
  * @param {string} text

@@ -1,6 +1,6 @@
 // Reads the server's ledger and shows it. The ledger is the only source of what the page says about charges.
 
-import { element, setChildren, setText } from "./element.js";
+import { byId, element, setChildren, setText } from "./element.js";
 import { formatAmount } from "./input.js";
 
 /**
@@ -55,7 +55,7 @@ class Ledger extends EventTarget {
    * @returns {Charge[]} The charges that these requests made, with or without the layer.
    */
   madeBy(requestIds) {
-    return this.charges.filter((charge) => requestIds.includes(charge.request_id));
+    return this.charges.filter((charge) => charge.request_id && requestIds.includes(charge.request_id));
   }
 
   /**
@@ -80,7 +80,7 @@ class Ledger extends EventTarget {
     this.#readsStarted += 1;
     const charges = await getJson("v1/charges");
     const isRead = Array.isArray(charges);
-    document.getElementById("down").hidden = isRead;
+    byId("down").hidden = isRead;
     if (isRead) {
       this.charges = charges;
       this.#lastSuccessfulRead = this.#readsStarted;
@@ -124,9 +124,9 @@ export function shortId(id) {
 
 /** @param {Charge[]} charges */
 function show(charges) {
-  setChildren(document.getElementById("charges"), charges.slice(-SHOWN).reverse().map(row));
-  setText(document.getElementById("total"), counted(charges.length, "charge"));
-  const older = document.getElementById("older");
+  setChildren(byId("charges"), charges.slice(-SHOWN).reverse().map(row));
+  setText(byId("total"), counted(charges.length, "charge"));
+  const older = byId("older");
   older.hidden = charges.length <= SHOWN;
   setText(older, `and ${charges.length - SHOWN} older`);
 }

@@ -2,7 +2,7 @@
 
 import { act } from "./actions.js";
 import { Card } from "./card.js";
-import { setText } from "./element.js";
+import { byId, setText } from "./element.js";
 import { InputError, formatAmount, parseAmount, parseCustomer } from "./input.js";
 import { ledger } from "./ledger.js";
 import { currentPayment, noteCharge, paymentFor, update } from "./payment.js";
@@ -13,15 +13,15 @@ import { ALLOW_CRASH } from "./words.js";
 /** How many cards stay on the page. */
 const KEPT = 10;
 
-const form = document.getElementById("form");
-const controls = form.elements;
+const form = /** @type {HTMLFormElement} */ (byId("form"));
+const controls = /** @type {HTMLFormControlsCollection & Record<string, HTMLInputElement>} */ (form.elements);
 
 /** @type {Card[]} Newest first. */
 const cards = [];
 
 /**
  * Why the last press did nothing. A refusal that waits for a payment ends when that payment's outcome is known.
- * @type {{message: string, field?: string, waitsFor?: Payment} | null}
+ * @type {{message: string, field?: string, waitsFor?: Payment | null} | null}
  */
 let refusal = null;
 
@@ -51,7 +51,7 @@ watchLedger();
 function press(button) {
   const payment = currentPayment();
   if (button === "retry" || button === "change") {
-    runOnCard(button, payment);
+    if (payment) runOnCard(button, payment);
   } else if (button === "next") {
     closePayment(payment);
   } else if (button === "crash" && document.body.dataset.crash === "off") {
@@ -101,6 +101,7 @@ function readForm() {
  * @param {Payment} payment
  */
 async function runOnCard(button, payment) {
+  /** @param {Card} card */
   const isRepeatOf = (card) => card.button === button && card.payment === payment;
   const running = cards.find((card) => isRepeatOf(card) && card.isRunning);
   const sendsOneRequest = button === "pay" || button === "retry";
@@ -116,7 +117,7 @@ async function runOnCard(button, payment) {
   }
   card.presses += 1;
   // Only the area of the results scrolls, which has none of the form's buttons.
-  document.getElementById("happened").scrollTop = 0;
+  byId("happened").scrollTop = 0;
   await card.run(act);
   followLedger();
 }
@@ -124,8 +125,8 @@ async function runOnCard(button, payment) {
 /** @param {Card} card */
 function addCard(card) {
   cards.unshift(card);
-  document.getElementById("cards").prepend(card.node);
-  if (cards.length > KEPT) cards.pop().node.remove();
+  byId("cards").prepend(card.node);
+  if (cards.length > KEPT) cards.pop()?.node.remove();
 }
 
 /** After a reload, puts the payment back into the form, and shows what the ledger has for it. */
@@ -162,7 +163,7 @@ function showForm() {
   controls.retry.disabled = !payment;
   controls.change.disabled = !payment;
   for (const field of ["amount", "customer"]) controls[field].ariaInvalid = String(refusal?.field === field);
-  const hint = document.getElementById("hint");
+  const hint = byId("hint");
   hint.classList.toggle("refusal", refusal !== null);
   setText(hint, refusal?.message ?? hintFor(payment));
 }
@@ -173,9 +174,11 @@ function showForm() {
  */
 function hintFor(payment) {
   if (payment && !payment.isSettled) return "The outcome of this payment is not known yet, so it keeps its key.";
-  const { amount, customer } = readForm();
-  const isUnchanged = payment && !payment.isClosed && amount === payment.amount && customer === payment.customer;
-  if (!isUnchanged) return "Ready for a new payment, with a new key.";
+  const ready = "Ready for a new payment, with a new key.";
+  const values = readForm();
+  if (!payment || payment.isClosed || values instanceof InputError) return ready;
+  const isUnchanged = values.amount === payment.amount && values.customer === payment.customer;
+  if (!isUnchanged) return ready;
   return `“${labelOf(payment.button)}” now repeats this payment with its key. To pay again, press “New payment” first.`;
 }
 
@@ -184,5 +187,5 @@ function hintFor(payment) {
  * @returns {string}
  */
 function labelOf(button) {
-  return controls[button].querySelector("b").textContent;
+  return controls[button].querySelector("b")?.textContent ?? button;
 }

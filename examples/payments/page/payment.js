@@ -78,7 +78,7 @@ export function randomId() {
 /** @returns {Payment | null} */
 function load() {
   try {
-    return JSON.parse(sessionStorage.getItem(STORAGE_NAME)) ?? history.state;
+    return JSON.parse(sessionStorage.getItem(STORAGE_NAME) ?? "null") ?? history.state;
   } catch {
     return history.state;
   }

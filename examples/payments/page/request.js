@@ -36,6 +36,7 @@ const PROBLEM_TYPES = "urn:tower-idempotency:problem:";
  */
 export async function send(path, payment, requestId, { amount = payment.amount, delay, hangUpAfter, crash } = {}) {
   const { quote } = document.body.dataset;
+  /** @type {Record<string, string>} */
   const headers = {
     "Content-Type": "application/json",
     "Demo-Request-Id": requestId,
@@ -43,6 +44,7 @@ export async function send(path, payment, requestId, { amount = payment.amount, 
   };
   if (delay) headers["Demo-Delay-Ms"] = String(delay);
   if (crash) headers["Demo-Crash"] = "yes";
+  /** @type {Record<string, unknown>} */
   const order = { amount, currency: "EUR", customer_id: payment.customer };
   if (payment.button === "refund") order.refund_if_interrupted = true;
   const sent = { path, headers, body: JSON.stringify(order) };
@@ -67,6 +69,7 @@ export async function send(path, payment, requestId, { amount = payment.amount, 
 function interpret(sent, { status, statusText, headers }, text) {
   const { id, refund, type, detail } = JSON.parse(text);
   const rejection = type?.replace(PROBLEM_TYPES, "");
+  /** @type {Exchange["kind"]} */
   let kind = "failed";
   if (status === 201) kind = headers.has("Idempotent-Replayed") ? "replayed" : "charged";
   if (rejection === "in-flight") kind = "running";
@@ -89,9 +92,10 @@ export function asHttp({ path, headers, body }) {
  * @returns {string} A command for a POSIX shell.
  */
 export function asCurl({ path, headers, body }) {
+  /** @param {string} text */
   const quoted = (text) => `'${text.replaceAll("'", `'\\''`)}'`;
   const lines = Object.entries(headers).map(([name, value]) => `-H ${quoted(`${name}: ${value}`)}`);
-  return ["curl -i", quoted(new URL(path, location).href), ...lines, "-d", quoted(body)].join(" ");
+  return ["curl -i", quoted(new URL(path, location.href).href), ...lines, "-d", quoted(body)].join(" ");
 }
 
 /**

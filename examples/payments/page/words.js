@@ -86,6 +86,8 @@ function aboutObstacle(card) {
       return ["The server did not confirm that it would crash, so the page did not send the payment."];
     case "order-lost":
       return ["The server no longer has this order. Keys in memory are lost if it stops.", ...aboutLedger(card)];
+    case undefined:
+      return [];
   }
 }
 
@@ -152,7 +154,7 @@ function aboutResponses(card) {
  */
 function aboutCrash(card) {
   if (!hasServerCrashed(card) || !card.isLedgerCurrent) return [];
-  const before = card.chargesBeforeCrash;
+  const before = card.chargesBeforeCrash ?? [];
   const missing = ledger.countMissing(before);
   let crash = "The server crashed.";
   if (missing > 0) {
@@ -170,7 +172,7 @@ function aboutCrash(card) {
 function aboutKeyAfterCrash(card) {
   const [charge] = card.guarded.charges;
   if (!hasServerCrashed(card) || !charge) return [];
-  if (charge.attempt > 1) {
+  if (charge.attempt !== null && charge.attempt > 1) {
     return [`The store still had the key, so the handler saw that this was attempt ${charge.attempt}.`];
   }
   return [
