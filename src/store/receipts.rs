@@ -20,10 +20,14 @@ pub struct ReceiptStatement {
     pub parameter: String,
     /// Set only by the built-in stores.
     pub(crate) settings: Option<SqlSettings>,
-    /// On PostgreSQL, the quoted, schema-qualified name of the records table.
+    /// On a database server, the quoted, schema-qualified name of the records table.
     pub(crate) table: Option<String>,
-    /// The SQL text that a call of a server-side function can replace, if that table has the function.
+    /// The SQL text that a cheaper form can replace. On PostgreSQL, it is set only if the table has its function.
     pub(crate) replaceable: Option<String>,
+    /// On PostgreSQL, whether the table has the functions that switch roles around a receipt.
+    pub(crate) has_role_functions: bool,
+    /// On MariaDB, whether the server has snapshot isolation, which the statement has to turn off.
+    pub(crate) has_snapshot_isolation: bool,
 }
 
 /// What a transaction with a receipt has to know about the store.
@@ -41,7 +45,15 @@ impl ReceiptStatement {
     /// Creates a statement. Call this in your implementation of
     /// [`Store::receipt_statement`](super::Store::receipt_statement).
     pub fn new(sql: String, parameter: String) -> Self {
-        Self { sql, parameter, settings: None, table: None, replaceable: None }
+        Self {
+            sql,
+            parameter,
+            settings: None,
+            table: None,
+            replaceable: None,
+            has_role_functions: false,
+            has_snapshot_isolation: false,
+        }
     }
 
     /// Returns a statement that every database rejects.

@@ -33,6 +33,8 @@ mod commits {
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     mod restarts;
     #[cfg(feature = "postgres")]
+    mod role_functions;
+    #[cfg(feature = "postgres")]
     mod savepoints;
     #[cfg(feature = "postgres")]
     mod spawned;
@@ -44,7 +46,7 @@ mod commits {
     mod vanished;
     #[cfg(feature = "mysql")]
     mod without_xa;
-    #[cfg(feature = "postgres")]
+    #[cfg(any(feature = "mysql", feature = "postgres"))]
     mod wrappers;
 }
 

@@ -49,7 +49,7 @@ const RETRACTED: [Case; 2] = [
 const SPY: &str = "
     create table ways (way text);
     create function spy() returns trigger language plpgsql as $$ begin
-        insert into ways values (case when current_query() ~ '_receipt_1' then 'function' else 'statement' end);
+        insert into ways values (case when current_query() ~ '_receipt(_role)?_1' then 'function' else 'statement' end);
         return new;
     end $$;
     create trigger spy before insert on idempotency_keys_receipts for each row execute function spy()";

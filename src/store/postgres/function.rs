@@ -2,15 +2,15 @@
 //!
 //! Saving a round trip matters, because each round trip holds one of the application's connections.
 //!
-//! Each function raises an error unless it has written its row, so the server skips the `commit` that follows it. The
-//! functions hold no data, and run with their caller's privileges. A store that does not find them sends plain
+//! A function that writes raises an error unless it has written its row, so the server skips the `commit` that follows
+//! it. The functions hold no data, and run with their caller's privileges. A store that does not find them sends plain
 //! statements instead.
 //!
 //! The alternatives are worse. The same statement as text would be planned each time. `prepare` needs session state,
 //! which poolers do not keep. With a procedure, `pg_stat_statements` would keep an entry for each `call`, including its
 //! values.
 
-use sqlx::{AssertSqlSafe, Connection, Error, PgConnection};
+use sqlx::{AssertSqlSafe, Connection, Error, PgConnection, Row};
 
 use super::statements::{
     IS_REPLICA, NO_FOREIGN_KEYS, NOT_OWNER, TAG,
@@ -45,6 +45,33 @@ pub(super) enum Function {
     /// Does what the receipt statement does. It takes the scope, the key, the token, the hash of the name, and the
     /// receipt. Texts are passed as bytes, so that they do not depend on the client's encoding.
     Receipt,
+    /// Does what `KEEP_FIRST_ROLE` does. It fails unless every role may call `ReceiptWithRole`.
+    KeepRole,
+    /// Calls `Receipt` with the same arguments, and does what `take_first_role` and `take_last_role` do around that
+    /// call. It is called under whichever role the closure has left the session with.
+    ReceiptWithRole,
+}
+
+/// Which of a table's functions a session can use.
+pub(super) struct Usable {
+    pub(super) complete: bool,
+    pub(super) receipt: bool,
+    /// Whether [`Function::KeepRole`] and [`Function::ReceiptWithRole`] are both usable.
+    pub(super) roles: bool,
+}
+
+impl Usable {
+    pub(super) async fn find(connection: &mut PgConnection, table: &str) -> Result<Self, Error> {
+        let complete = Function::Complete.is_callable(table);
+        let receipt = Function::Receipt.is_callable(table);
+        let keep_role = Function::KeepRole.is_callable(table);
+        let with_role = Function::ReceiptWithRole.is_callable(table);
+        let oid = format!("to_regprocedure({})", quoted(&Function::ReceiptWithRole.signature(table)));
+        let is_public = is_public(table, &oid);
+        let find = format!("{TAG} select {complete}, {receipt}, {keep_role} and {with_role} and {is_public}");
+        let row = sqlx::raw_sql(AssertSqlSafe(find)).fetch_one(connection).await?;
+        Ok(Self { complete: row.try_get(0)?, receipt: row.try_get(1)?, roles: row.try_get(2)? })
+    }
 }
 
 impl Function {
@@ -55,53 +82,62 @@ impl Function {
         format!("{TAG} select {}({})", self.name(table), Vec::from_iter(typed).join(", "))
     }
 
-    /// Returns whether the session may call the function. A function is ignored if its owner differs from the table's
-    /// owner, or if its body differs, as happens after a schema was renamed.
-    pub(super) async fn find(self, connection: &mut PgConnection, table: &str) -> Result<bool, Error> {
-        let find = format!(
-            "{TAG} select 1 from pg_proc p join pg_class c on c.relowner = p.proowner \
+    /// Returns a condition that is true if the session may call the function. A function is ignored if its owner
+    /// differs from the table's owner, or if its body differs, as happens after a schema was renamed.
+    fn is_callable(self, table: &str) -> String {
+        format!(
+            "exists (select from pg_proc p join pg_class c on c.relowner = p.proowner \
              where c.oid = to_regclass({}) and p.oid = to_regprocedure({}) and p.prosrc = {} \
-             and has_function_privilege(p.oid, 'execute')",
+             and has_function_privilege(p.oid, 'execute'))",
             quoted(table),
             quoted(&self.signature(table)),
             quoted(&self.body(table)),
-        );
-        has_row(connection, find).await
+        )
     }
 
     /// Creates the function if the session owns the table and the server allows it, or gives an existing one the
-    /// current settings. Returns the result of [`find`](Self::find).
-    pub(super) async fn create(self, connection: &mut PgConnection, table: &str) -> Result<bool, Error> {
-        let is_owner = format!(
-            "{TAG} select 1 from pg_class where oid = to_regclass({}) and pg_get_userbyid(relowner) = current_user",
-            quoted(table)
-        );
-        let is_current = format!(
-            "{TAG} select 1 from pg_proc where oid = to_regprocedure({}) and 'enable_seqscan=off' = any(proconfig)",
-            quoted(&self.signature(table))
-        );
-        let is_found = self.find(connection, table).await?;
-        if is_found && has_row(connection, is_current).await? || !has_row(connection, is_owner).await? {
-            return Ok(is_found);
-        }
-        // A function's settings end with the call, so the commit checks deferred constraints under the handler's.
-        let settings = if self == Self::Complete { "set lock_timeout = '2s'" } else { "" };
+    /// current settings.
+    pub(super) async fn create(self, connection: &mut PgConnection, table: &str) -> Result<(), Error> {
         let signature = self.signature(table);
+        let describe = format!(
+            "{TAG} select {}, \
+             exists (select from pg_proc where oid = to_regprocedure({}) and 'enable_seqscan=off' = any(proconfig)), \
+             exists (select from pg_class where oid = to_regclass({}) and pg_get_userbyid(relowner) = current_user)",
+            self.is_callable(table),
+            quoted(&signature),
+            quoted(table),
+        );
+        let row = sqlx::raw_sql(AssertSqlSafe(describe)).fetch_one(&mut *connection).await?;
+        let is_found: bool = row.try_get(0)?;
+        let avoids_scans: bool = row.try_get(1)?;
+        let is_owner: bool = row.try_get(2)?;
+        let settings = self.settings();
+        let is_current = is_found && (avoids_scans || settings.is_empty());
+        if is_current || !is_owner {
+            return Ok(());
+        }
         let create = if is_found {
             // Replacing it would drop an administrator's settings.
             format!("alter function {signature} {NO_SCANS}")
         } else {
             let body = quoted(&self.body(table));
-            format!(
-                "create or replace function {signature} returns void language plpgsql {NO_SCANS} {settings} as {body}"
-            )
+            format!("create or replace function {signature} returns void language plpgsql {settings} as {body}")
         };
         let mut savepoint = connection.begin().await?;
         match sqlx::raw_sql(AssertSqlSafe(create)).execute(&mut *savepoint).await {
-            Ok(_) => savepoint.commit().await?,
-            Err(_) => savepoint.rollback().await?,
+            Ok(_) => savepoint.commit().await,
+            Err(_) => savepoint.rollback().await,
         }
-        self.find(connection, table).await
+    }
+
+    /// A function's settings end with the call, so the commit checks deferred constraints under the handler's.
+    fn settings(self) -> String {
+        match self {
+            Self::Complete => format!("{NO_SCANS} set lock_timeout = '2s'"),
+            Self::Receipt => NO_SCANS.to_owned(),
+            // These read no table themselves.
+            Self::KeepRole | Self::ReceiptWithRole => String::new(),
+        }
     }
 
     /// A changed body needs a new number, because instances of two versions may share the database.
@@ -109,6 +145,8 @@ impl Function {
         let own = match self {
             Self::Complete => "complete_1",
             Self::Receipt => "receipt_1",
+            Self::KeepRole => "keep_role_1",
+            Self::ReceiptWithRole => "receipt_role_1",
         };
         format!("{}_{own}\"", table.trim_end_matches('"'))
     }
@@ -120,7 +158,8 @@ impl Function {
     fn parameters(self) -> &'static str {
         match self {
             Self::Complete => "text, text, uuid, bytea, int8, int8, text",
-            Self::Receipt => "bytea, bytea, uuid, bytea, bytea",
+            Self::Receipt | Self::ReceiptWithRole => "bytea, bytea, uuid, bytea, bytea",
+            Self::KeepRole => "",
         }
     }
 
@@ -128,17 +167,24 @@ impl Function {
         match self {
             Self::Complete => complete(table),
             Self::Receipt => add_receipt(table),
+            Self::KeepRole => keep_role(table),
+            Self::ReceiptWithRole => add_receipt_with_role(table),
         }
     }
 }
 
-async fn has_row(connection: &mut PgConnection, query: String) -> Result<bool, Error> {
-    Ok(sqlx::raw_sql(AssertSqlSafe(query)).fetch_optional(connection).await?.is_some())
+/// Returns a condition that is true if every role may call the table's function that has this OID.
+fn is_public(table: &str, oid: &str) -> String {
+    let schema = format!("(parse_ident({}))[1]", quoted(table));
+    format!(
+        "(has_schema_privilege('public', {schema}, 'usage') and has_function_privilege('public', {oid}, 'execute')) \
+         is true"
+    )
 }
 
-/// Returns whether a call may have failed because its function was dropped, or because the role may not call it.
+/// Returns whether a call may have failed because its function or schema is gone, or because the role may not call it.
 pub(super) fn is_unusable(error: &Error) -> bool {
-    is_forbidden(error) || code(error).is_some_and(|code| code == "42883")
+    is_forbidden(error) || code(error).is_some_and(|code| code == "42883" || code == "3F000")
 }
 
 fn complete(table: &str) -> String {
@@ -188,5 +234,64 @@ begin
         raise 'tower-idempotency: {NOT_OWNER}' using errcode = '{LOST}';
     end if;
 end"
+    )
+}
+
+/// The server logs a message that fails, and the message with the receipt contains the key and the result. So the
+/// privileges for that message are checked here, in a message that has no values.
+fn keep_role(table: &str) -> String {
+    let oid = format!("{}::regprocedure", quoted(&Function::ReceiptWithRole.signature(table)));
+    let is_public = is_public(table, &oid);
+    format!(
+        "
+declare
+    ignored text := set_config('tower_idempotency.first_user', session_user, false)
+        || set_config('tower_idempotency.first_role', current_setting('role'), false);
+begin
+    if not ({is_public}) then
+        raise insufficient_privilege using message = 'tower-idempotency: a privilege was revoked, so this begins again';
+    end if;
+end"
+    )
+}
+
+/// Most closures switch no role, and skip all expressions but the first. The others are assignments, which cost less
+/// than `perform`.
+fn add_receipt_with_role(table: &str) -> String {
+    let add_receipt = format!("perform {}($1, $2, $3, $4, $5)", Function::Receipt.name(table));
+    let receipts = quoted(&receipts_of(table));
+    let first_user = "current_setting('tower_idempotency.first_user', true)";
+    let first_role = "current_setting('tower_idempotency.first_role', true)";
+    let take_first = switch_to(first_user, first_role);
+    let take_last = switch_to("last_user", "last_role");
+    format!(
+        "
+declare
+    last_user text;
+    last_role text;
+    ignored text;
+begin
+    if session_user = {first_user} and current_setting('role') = {first_role} then
+        {add_receipt};
+        return;
+    end if;
+    last_user := session_user;
+    last_role := current_setting('role');
+    {take_first}
+    if not has_any_column_privilege({receipts}, 'insert') then
+        {take_last}
+    end if;
+    {add_receipt};
+    {take_last}
+end"
+    )
+}
+
+/// Returns the statements that switch to a user and a role until the transaction ends. The user comes first, because
+/// changing the user resets the role. After `reset all`, the saved values are empty, and nothing changes.
+fn switch_to(user: &str, role: &str) -> String {
+    format!(
+        "if {user} not in ('', session_user) then ignored := set_config('session_authorization', {user}, true); end if;
+    if {role} not in ('', current_setting('role')) then ignored := set_config('role', {role}, true); end if;"
     )
 }

@@ -83,7 +83,12 @@ select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotenc
         let statement = self.statement(&start, &rest, parameter.to_string());
         let Some(resolved) = self.dialect.resolved.get() else { return statement };
         let has_function = resolved.has_receipt_function.load(Ordering::Relaxed);
-        ReceiptStatement { table: Some(records), replaceable: has_function.then(|| statement.sql.clone()), ..statement }
+        ReceiptStatement {
+            table: Some(records),
+            replaceable: has_function.then(|| statement.sql.clone()),
+            has_role_functions: resolved.has_role_functions.load(Ordering::Relaxed),
+            ..statement
+        }
     }
 
     pub(super) fn receipts_name(&self) -> String {
@@ -149,15 +154,15 @@ impl ReceiptStatement {
         self.sql.contains(UNNAMED)
     }
 
-    /// Returns an equivalent call of the receipt function, if that function exists. The parameter must be safe to
-    /// inline.
-    pub(super) fn as_call(&self) -> Option<String> {
+    /// Returns an equivalent call of a function that adds a receipt, if the table has such functions. The parameter
+    /// must be safe to inline.
+    pub(super) fn as_call(&self, function: Function) -> Option<String> {
         // A wrapper of the store may have changed the statement.
         let table = self.table.as_deref().filter(|_| self.replaceable.as_ref() == Some(&self.sql))?;
         let [scope, key, token, hash, receipt]: [&str; 5] = serde_json::from_str(&self.parameter).ok()?;
         let bytes = |digits| format!(r"E'\\x{digits}'");
         let literals = [bytes(scope), bytes(key), format!("'{token}'"), bytes(hash), bytes(receipt)];
-        Some(Function::Receipt.call(table, literals.into_iter()))
+        Some(function.call(table, literals.into_iter()))
     }
 }
 

@@ -1,15 +1,12 @@
 //! Creates the table, and checks an existing one.
 
-use std::{
-    slice,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::{slice, sync::Arc};
 
 use sqlx::{AssertSqlSafe, Connection, PgConnection, Row};
 use tokio::time::timeout;
 
 use super::{
-    function::Function,
+    function::{Function, Usable},
     protocol::{Value, execute},
     records::{batch_settings, parameters},
     session::{Resolved, Table},
@@ -89,19 +86,22 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
     /// another application is not changed.
     pub(super) async fn migrate(&self, functions: &[Function]) -> Result<(), StoreError> {
         let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
-        let created = self.create(session.start()?, functions).await?;
+        let (created, usable) = self.create(session.start()?, functions).await?;
         session.succeed();
+        created.set_functions(&usable);
         // Another call may have been faster.
         match self.dialect.resolved.get() {
-            Some(resolved) => {
-                functions.iter().for_each(|it| resolved.has(*it).store(created.has(*it).load(Relaxed), Relaxed));
-            }
+            Some(resolved) => resolved.set_functions(&usable),
             None => drop(self.dialect.resolved.set(Arc::new(created))),
         }
         Ok(())
     }
 
-    async fn create(&self, connection: &mut PgConnection, functions: &[Function]) -> Result<Resolved, StoreError> {
+    async fn create(
+        &self,
+        connection: &mut PgConnection,
+        functions: &[Function],
+    ) -> Result<(Resolved, Usable), StoreError> {
         let failed = |error| self.failed(error);
         // At read committed, each statement sees what others have created while this transaction waited for the lock.
         // The database's default level might hide that.
@@ -127,11 +127,11 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
             }
         };
         for &function in functions {
-            let exists = function.create(&mut transaction, &resolved.name).await.map_err(failed)?;
-            resolved.has(function).store(exists, Relaxed);
+            function.create(&mut transaction, &resolved.name).await.map_err(failed)?;
         }
+        let usable = Usable::find(&mut transaction, &resolved.name).await.map_err(failed)?;
         transaction.commit().await.map_err(failed)?;
-        Ok(resolved)
+        Ok((resolved, usable))
     }
 
     /// Checks that the table exists and has this format.
@@ -200,11 +200,12 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         let name = format!("\"{}\".\"{}\"", text(0)?.unwrap_or_default().replace('"', "\"\""), self.table);
         // The role that the session has switched to, or `none`.
         let role = text(1)?.unwrap_or_default();
-        let failed = |error| self.failed(error);
+        let usable = Usable::find(connection, &name).await.map_err(|error| self.failed(error))?;
         Ok(Some(Resolved {
             statements: Statements::new(&name, &role),
-            has_complete_function: Function::Complete.find(connection, &name).await.map_err(failed)?.into(),
-            has_receipt_function: Function::Receipt.find(connection, &name).await.map_err(failed)?.into(),
+            has_complete_function: usable.complete.into(),
+            has_receipt_function: usable.receipt.into(),
+            has_role_functions: usable.roles.into(),
             name,
             receipts: Receipts::default(),
             is_serializable: false.into(),

@@ -2,7 +2,10 @@
 
 use std::{
     mem,
-    sync::{Arc, Mutex, OnceLock, PoisonError, atomic::AtomicBool},
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -13,7 +16,7 @@ use tokio::{
 };
 
 use super::{
-    function::Function,
+    function::Usable,
     protocol::{Protocol, Value, execute},
     statements::{Statement, Statements, TAG, handlers::IF_READ_ONLY},
 };
@@ -64,17 +67,17 @@ pub(super) struct Resolved {
     /// Whether the store can call each of its [functions](super::function).
     pub(super) has_complete_function: AtomicBool,
     pub(super) has_receipt_function: AtomicBool,
+    pub(super) has_role_functions: AtomicBool,
     pub(super) receipts: Receipts,
     /// Whether transactions are serializable by default. Known once the receipts table is found.
     pub(super) is_serializable: AtomicBool,
 }
 
 impl Resolved {
-    pub(super) fn has(&self, function: Function) -> &AtomicBool {
-        match function {
-            Function::Complete => &self.has_complete_function,
-            Function::Receipt => &self.has_receipt_function,
-        }
+    pub(super) fn set_functions(&self, usable: &Usable) {
+        self.has_complete_function.store(usable.complete, Relaxed);
+        self.has_receipt_function.store(usable.receipt, Relaxed);
+        self.has_role_functions.store(usable.roles, Relaxed);
     }
 }
 

@@ -166,5 +166,5 @@ async fn a_superuser_adds_no_function_to_the_tables_of_another_role() {
     database.pool(1).await.store().migrate_receipts().await.unwrap();
     assert_eq!(owner.number(functions).await, 0);
     store.migrate_receipts().await.unwrap();
-    assert_eq!(owner.number(functions).await, 2);
+    assert_eq!(owner.number(functions).await, 4);
 }

@@ -99,6 +99,18 @@ async fn the_guard_follows_a_level_that_changes_while_the_service_runs() {
     assert_eq!(shop.take_rows().await, [""; 0]);
 }
 
+/// A session that cannot switch roles runs no query before its level is checked.
+#[tokio::test]
+async fn the_guard_of_an_ordinary_owner_follows_the_level_of_each_session() {
+    let database = postgres::Server::shared().database().await;
+    let (pool, other) = (database.application_pool(1).await, database.application_pool(4).await);
+    let shop = Shop::with_receipts(pool, other.clone(), ()).await;
+    for level in ["read committed", "repeatable read", "read uncommitted", "serializable", "read committed"] {
+        shop.pool.run(&format!("set default_transaction_isolation = '{level}'")).await;
+        assert_one_seat_is_sold(&shop, &other, level).await;
+    }
+}
+
 #[tokio::test]
 async fn with_one_snapshot_a_commit_statement_is_neither_a_success_nor_a_refusal() {
     let shop = Shop::postgres_at("repeatable read").await;

@@ -34,6 +34,7 @@ impl Hooks for Editing {
     }
 }
 
+#[cfg(feature = "postgres")]
 #[tokio::test]
 async fn a_changed_statement_or_a_parameter_with_a_quote_is_sent_as_it_is() {
     let edits: [fn(&mut ReceiptStatement); 2] = [
@@ -48,4 +49,17 @@ async fn a_changed_statement_or_a_parameter_with_a_quote_is_sent_as_it_is() {
         assert_eq!(shop.other.number("select count(*) from idempotency_keys_receipts").await, 1);
         assert_eq!(shop.take_rows().await, ["seat"]);
     }
+}
+
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn on_mysql_a_changed_statement_is_not_replaced_by_the_cheaper_form() {
+    let shop = Shop::mysql_at("repeatable read").await;
+    let pool = Arc::clone(&shop.pool);
+    let book = async move |attempt| respond(pool.commit(&attempt, "book", &[Insert("seat")]).await);
+    // The text keeps its length, so its parameter is still inlined.
+    let match_no_record =
+        |statement: &mut ReceiptStatement| statement.sql = statement.sql.replace("STARTED", "STOPPED");
+    assert_eq!(send(layer(Hooked(Editing(Arc::clone(&shop.store), match_no_record))), "k", book).await, 422);
+    assert_eq!(shop.take_rows().await, [""; 0]);
 }

@@ -3,10 +3,10 @@
 use super::{handlers::OPEN, quoted};
 
 /// Makes a commit fail, such as one that sqlx sends after it has lost count of its savepoints. A commit reads a cursor
-/// `with hold` to its end, and this cursor raises an error when it is read. Declaring it takes a snapshot, so it is
-/// only suitable for read committed.
+/// `with hold` to its end, and this cursor raises an error when it is read, because it asks for an unknown setting. No
+/// other failing query is as cheap to plan. Declaring it takes a snapshot, so it is only suitable for read committed.
 pub(crate) const REFUSE_COMMIT: &str = "declare tower_idempotency no scroll cursor with hold for select \
-    ('tower-idempotency: only `Attempt::commit` may commit this transaction' || left(pg_backend_pid()::text, 0))::int4";
+    current_setting('tower-idempotency: only `Attempt::commit` may commit this transaction')";
 
 /// Undoes `REFUSE_COMMIT`. Fails unless the original transaction is still open.
 pub(crate) const ALLOW_COMMIT: &str = "close tower_idempotency";
@@ -17,8 +17,13 @@ pub(crate) const ALLOW_COMMIT: &str = "close tower_idempotency";
 pub(crate) const BEFORE_CALL: &str = "savepoint tower_idempotency_receipt";
 pub(crate) const UNDO_CALL: &str = "rollback to savepoint tower_idempotency_receipt";
 
-/// A part of the error of [`unless_snapshot`].
-pub(crate) const KEEPS_SNAPSHOT: &str = "tower-idempotency: the isolation level has changed, so this begins again";
+/// Fails unless the isolation level is read committed, because the level cannot change within a savepoint. Unlike a
+/// query, these statements are not planned.
+pub(crate) const CHECK_LEVEL: &str =
+    "savepoint tower_idempotency; set transaction isolation level read committed; release savepoint tower_idempotency";
+
+/// Replaces `CHECK_LEVEL` in a transaction that has run a query, after which the level cannot change either.
+pub(crate) const CHECK_LEVEL_AFTER_QUERY: &str = "set transaction isolation level read committed";
 
 /// A part of the error of [`unless_ended`].
 pub(crate) const ENDED: &str = "tower-idempotency: the transaction has ended";
@@ -53,15 +58,12 @@ pub(crate) const KEEP_FIRST_ROLE: &str = "select set_config('tower_idempotency.f
 const KEEP_LAST_ROLE: &str = "set_config('tower_idempotency.last_user', session_user, true), \
     set_config('tower_idempotency.last_role', current_setting('role'), true)";
 
-/// Returns a statement that fails if the isolation level is repeatable read or serializable.
-pub(crate) fn unless_snapshot() -> String {
-    fail_unless("current_setting('transaction_isolation') not in ('repeatable read', 'serializable')", KEEPS_SNAPSHOT)
-}
-
 /// Returns a statement that fails unless the marked transaction is open. `reset all` removes the mark, so a transaction
 /// with the expected start time is accepted too.
 pub(crate) fn unless_ended(begun_at: i64) -> String {
-    fail_unless(&format!("{OPEN} or (extract(epoch from now()) * 1000000)::int8 = {begun_at}"), ENDED)
+    let is_open = format!("{OPEN} or (extract(epoch from now()) * 1000000)::int8 = {begun_at}");
+    // A cast that fails is how plain SQL raises an error.
+    format!("select (case when {is_open} then '1' else '{ENDED}' end)::int4")
 }
 
 /// Returns the statement that precedes a receipt. It switches back to the session's original role, because a role for
@@ -72,11 +74,11 @@ pub(crate) fn take_first_role(receipts: &str) -> String {
     let first = take("first");
     let last = take("last");
     // Without the `usage` privilege on the schema, checking the table's privilege would raise an error.
-    format!(
-        "select {KEEP_LAST_ROLE}, {first}, case \
-         when not has_schema_privilege((parse_ident({receipts}))[1], 'usage') then concat({last}) \
-         when not has_any_column_privilege({receipts}, 'insert') then concat({last}) end"
-    )
+    let may_insert = format!(
+        "case when has_schema_privilege((parse_ident({receipts}))[1], 'usage') \
+         then has_any_column_privilege({receipts}, 'insert') else false end"
+    );
+    format!("select {KEEP_LAST_ROLE}, {first}, case when not {may_insert} then concat({last}) end")
 }
 
 /// Returns the statement that follows the receipt. The commit runs deferred triggers, which need the closure's role.
@@ -94,9 +96,4 @@ fn take(which: &str) -> String {
         )
     };
     format!("{}, {}", take("session_authorization", "user"), take("role", "role"))
-}
-
-/// A cast that fails is how plain SQL raises an error.
-fn fail_unless(condition: &str, message: &str) -> String {
-    format!("select (case when {condition} then '1' else '{message}' end)::int4")
 }
