@@ -9,9 +9,10 @@ use uuid::Uuid;
 
 use super::*;
 use crate::{
+    fingerprint::Fingerprint,
     key::{IdempotencyKey, Scope},
     response::StoredResponse,
-    store::{Token, batch::Written},
+    store::{Claim, Lease, State, Token},
 };
 
 /// A store to which nothing is sent.
@@ -39,7 +40,7 @@ impl Backend for Silent {
 }
 
 /// Adds a call with its own record to the queue. It stays there while its result is awaited.
-fn enqueue(lane: &Lane<Silent>, number: usize, bytes: usize) -> oneshot::Receiver<WriteResult> {
+fn enqueue(lane: &Lane<impl Backend>, number: usize, bytes: usize) -> oneshot::Receiver<WriteResult> {
     let (caller, outcome) = oneshot::channel();
     lane.enqueue((
         Call::new(&numbered(number), Write::Release(Token::from_uuid(Uuid::from_u128(bytes as u128)))),
@@ -202,4 +203,63 @@ fn a_call_adds_its_identity_and_its_response_to_a_batch() {
     let complete = Write::Complete(Token::random(), response, Duration::ZERO);
     assert_eq!(Call::new(&id, complete).bytes(), length + 7);
     assert_eq!(Call::new(&id, Write::Release(Token::random())).bytes(), 7);
+}
+
+/// Adds a claim of the record with this number to the queue.
+fn enqueue_claim(lane: &Lane<Unsent>, number: usize, claim: Claim) -> oneshot::Receiver<WriteResult> {
+    let (caller, outcome) = oneshot::channel();
+    lane.enqueue((Call::new(&numbered(number), Write::Claim(claim)), caller));
+    outcome
+}
+
+/// A store to which nothing is sent, and whose calls have their usual sizes.
+struct Unsent;
+
+impl Backend for Unsent {
+    type Session = ();
+
+    fn batching(&self) -> Batching {
+        Batching::Mixed
+    }
+
+    async fn connect(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    async fn send(&self, (): &mut (), _: &[Call], _: bool) -> Result<Vec<WriteResult>, StoreError> {
+        unreachable!("no dispatcher is started")
+    }
+}
+
+#[test]
+fn a_found_record_goes_only_to_earlier_claims_that_would_have_found_the_same() {
+    let lane = Lane::new(&Arc::new(Unsent));
+    let fingerprint = Fingerprint::from_bytes([0; 32]);
+    let claim = |token| Claim::new(token, fingerprint, Lease { term: Duration::MAX, unsettled: Duration::MAX });
+    let owner = Token::random();
+    let record = Record::new(owner, fingerprint, 1, State::Abandoned { since: Duration::ZERO });
+
+    let _sent = [0, 1, 2].map(|number| enqueue_claim(&lane, number, claim(Token::random())));
+    let takeover = enqueue_claim(&lane, 0, claim(Token::random()).replacing(owner));
+    let repeated = enqueue_claim(&lane, 0, claim(owner));
+    let release = enqueue(&lane, 0, 1);
+    let duplicate = enqueue_claim(&lane, 0, claim(Token::random()));
+    let late_takeover = enqueue_claim(&lane, 0, claim(Token::random()).replacing(Token::random()));
+    let behind_winner = enqueue_claim(&lane, 1, claim(Token::random()));
+    let behind_failure = enqueue_claim(&lane, 2, claim(Token::random()));
+    let (calls, _callers): (Vec<_>, Vec<_>) = lane.next(Route::Batched).into_iter().unzip();
+    let during_batch = enqueue_claim(&lane, 0, claim(Token::random()));
+
+    let outcomes = [
+        Ok(Written::Claimed(Claimed::Existing(record.clone()))),
+        Ok(Written::Claimed(Claimed::Acquired { attempt: 1 })),
+        Err(StoreError::rejected("a trigger")),
+    ];
+    lane.answer_duplicates(Route::Batched, &calls, &outcomes);
+    for mut answered in [duplicate, late_takeover] {
+        assert!(matches!(answered.try_recv(), Ok(Ok(Written::Claimed(Claimed::Existing(found)))) if found == record));
+    }
+    for mut waiting in [takeover, repeated, release, behind_winner, behind_failure, during_batch] {
+        assert_eq!(waiting.try_recv().unwrap_err(), oneshot::error::TryRecvError::Empty);
+    }
 }

@@ -4,6 +4,7 @@
 //! their batch is sent.
 
 mod deployment;
+mod duplicates;
 mod lookups;
 mod owners;
 mod records;
