@@ -18,8 +18,18 @@ use tokio::{
 
 use crate::{fingerprint::Fingerprint, response::StoredResponse, store::RecordId};
 
-/// A fair lock around the response, once a waiter has it.
-type Queue = AsyncMutex<Option<StoredResponse>>;
+/// A fair lock, which the first waiter holds.
+type Queue = AsyncMutex<Found>;
+
+/// What the first waiter of a queue has left for those behind it.
+#[derive(Default)]
+enum Found {
+    #[default]
+    Nothing,
+    Response(StoredResponse),
+    /// The record rejects retries. Each waiter needs its own claim to learn the details, but need not wait for its turn.
+    Rejection,
+}
 
 type Queues = HashMap<(RecordId, Fingerprint), Weak<Queue>>;
 
@@ -36,7 +46,9 @@ pub(in crate::run) struct Place {
     /// The number of waiters, once it includes this one.
     count: Option<Arc<AtomicUsize>>,
     /// The head of its queue, once it has reached it.
-    head: Option<OwnedMutexGuard<Option<StoredResponse>>>,
+    head: Option<OwnedMutexGuard<Found>>,
+    /// Whether it has already left a queue because of a [`Found::Rejection`].
+    has_left_for_rejection: bool,
 }
 
 /// Omits the keys and the responses.
@@ -75,7 +87,15 @@ impl Place {
     /// Leaves the queue, and passes a stored response on to the other waiters.
     pub(in crate::run) fn leave(&mut self, replayed: Option<&StoredResponse>) {
         if let (Some(mut head), Some(response)) = (self.head.take(), replayed) {
-            *head = Some(response.clone());
+            *head = Found::Response(response.clone());
+        }
+    }
+
+    /// Leaves the queue, and lets the other waiters claim concurrently, because the record would reject them too. In
+    /// turn, each of them would wait for the round trips of all those before it.
+    pub(in crate::run) fn leave_after_rejection(&mut self) {
+        if let Some(mut head) = self.head.take() {
+            *head = Found::Rejection;
         }
     }
 
@@ -87,15 +107,30 @@ impl Place {
         request: (RecordId, Fingerprint),
         deadline: Instant,
     ) -> ControlFlow<Option<StoredResponse>> {
-        if self.head.is_none() {
-            let queue = waiters.queue(request);
-            self.head = Arc::clone(&queue).try_lock_owned().ok();
-            if self.head.is_none() {
-                self.head = timeout_at(deadline, queue.lock_owned()).await.ok();
-                return ControlFlow::Break(self.head.as_deref().cloned().flatten());
+        if self.head.is_some() {
+            return ControlFlow::Continue(());
+        }
+        let queue = waiters.queue(request);
+        if let Ok(mut head) = Arc::clone(&queue).try_lock_owned() {
+            // This retry has just met an owner, and nobody is before it.
+            *head = Found::Nothing;
+            self.head = Some(head);
+            return ControlFlow::Continue(());
+        }
+        let Ok(mut head) = timeout_at(deadline, queue.lock_owned()).await else { return ControlFlow::Break(None) };
+        let mut response = None;
+        match &*head {
+            Found::Nothing => {}
+            Found::Response(found) => response = Some(found.clone()),
+            // This retry has met a new owner since, and would otherwise claim again and again.
+            Found::Rejection if self.has_left_for_rejection => *head = Found::Nothing,
+            Found::Rejection => {
+                self.has_left_for_rejection = true;
+                return ControlFlow::Break(None);
             }
         }
-        ControlFlow::Continue(())
+        self.head = Some(head);
+        ControlFlow::Break(response)
     }
 }
 

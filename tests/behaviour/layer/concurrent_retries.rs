@@ -109,6 +109,57 @@ async fn waiters_get_the_response_at_once_from_the_first_of_them_that_claims_aga
 }
 
 #[tokio::test(start_paused = true)]
+async fn waiters_claim_together_once_the_first_of_them_has_found_a_blocked_key_or_no_replayable_response() {
+    for problem in ["outcome-unknown", "not-replayable"] {
+        let (store, layer) = watched();
+        let layer = layer.response_limit(1);
+        let handler = move |_| async move {
+            sleep(Duration::from_secs(2)).await;
+            if problem == "outcome-unknown" { Err("interrupted") } else { Ok(Response::new(Full::from("too long"))) }
+        };
+        let _first = tokio::spawn(call(&layer, "k", handler));
+        store.reach_end(Operation::Claim, 1).await;
+        let waiters = Vec::from_iter((0..WAITERS).map(|_| tokio::spawn(call(&layer, "k", handler))));
+        store.reach_end(Operation::Claim, 1 + WAITERS).await;
+
+        // Only the claim of the first waiter passes.
+        drop(store.hold_next(Operation::Claim, Gate::Open));
+        store.set(Operation::Claim, Gate::BeforeEffect);
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(store.calls(Operation::Claim), 1 + 2 * WAITERS, "{problem}");
+
+        store.set(Operation::Claim, Gate::Open);
+        for answer in join_all(waiters).await {
+            assert_eq!(answer.unwrap().unwrap().problem(), problem);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_that_find_a_new_owner_after_a_rejection_wait_for_it_again() {
+    let charges = Charges::held();
+    let (store, layer) = watched();
+    let interrupted = |_| sleep(Duration::from_secs(2)).map(|()| Err("interrupted"));
+    let _first = tokio::spawn(call(&layer, "k", interrupted));
+    store.reach_end(Operation::Claim, 1).await;
+    let waiters = Vec::from_iter((0..WAITERS).map(|_| tokio::spawn(charge(&layer, "k", &charges))));
+    store.reach_end(Operation::Claim, 1 + WAITERS).await;
+    drop(store.hold_next(Operation::Claim, Gate::Open));
+    store.set(Operation::Claim, Gate::BeforeEffect);
+    sleep(Duration::from_secs(3)).await;
+
+    let token = take_over(&*store.inner, "k").await;
+    store.set(Operation::Claim, Gate::Open);
+    sleep(Duration::from_secs(3)).await;
+    answer_as_owner(&*store.inner, "k", token, "settled").await;
+
+    let answers = Vec::from_iter(join_all(waiters).await.into_iter().map(Result::unwrap));
+    assert_eq!(answers.iter().filter(|answer| answer.body == "settled").count(), WAITERS - 1);
+    assert_eq!(store.calls(Operation::Claim), 1 + 2 * WAITERS + 1);
+    assert_eq!(charges.runs.total(), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_waiter_that_hears_of_a_claim_before_its_owner_stops_asking_when_the_owner_knows() {
     let (charges, (store, layer)) = (Charges::held(), watched());
     let layer = layer.lease(Duration::from_millis(100));
