@@ -378,10 +378,11 @@ impl Inspect for MemoryStore {
                 break;
             }
             let last = {
-                let records = self.shard(shard);
+                let mut records = self.shard(shard);
                 let now = self.now();
                 let found = records.list(from, left.min(PER_LOCK));
-                left -= found.len();
+                // Records with the same hash are not split between pages.
+                left = left.saturating_sub(found.len());
                 for (_, entry) in &found {
                     page.add(filter, entry.summary(now))?;
                 }

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use tower_idempotency::{
     Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, StoredResponse,
-    store::{Claim, Claimed, Fenced, Lease, RecordId, Token},
+    store::{Claim, Claimed, Fenced, Filter, Inspect, Lease, RecordId, Token},
 };
 
-use crate::{alone, held};
+use crate::{HEAP, alone, held};
 
 const RECORDS: usize = 100_000;
 const LEASE: Lease = Lease { term: Duration::from_secs(30), unsettled: Duration::from_secs(60) };
@@ -87,6 +87,41 @@ async fn the_heap_stays_within_the_counted_bytes_while_a_burst_expires() {
         store.purge(usize::MAX).await.unwrap();
         let used = held().saturating_sub(before);
         assert!(used <= store.bytes(), "{} records take {used} bytes, and count as {}", store.len(), store.bytes());
+    }
+}
+
+/// The allocated bytes stand for the work: a page that read its whole shard would also collect that shard's records.
+#[tokio::test(start_paused = true)]
+async fn a_listing_of_ten_times_the_records_allocates_ten_times_as_much_and_keeps_nothing() {
+    alone();
+    let scope = Scope::new("tenant");
+    let mut allocated = Vec::new();
+    for records in [RECORDS / 40, RECORDS / 4] {
+        let store = MemoryStore::new();
+        for number in 0..records {
+            settle(&store, &id(&scope, number)).await;
+            // The first read of a response allocates its reference count.
+            store.lookup(&id(&scope, number)).await.unwrap();
+        }
+        let held_before = held();
+        let allocated_before = HEAP.stats().bytes_allocated;
+        assert_eq!(count_in_small_pages(&store).await, records);
+        allocated.push(HEAP.stats().bytes_allocated - allocated_before);
+        assert!(held() <= held_before + records, "the listing has kept {} bytes", held() - held_before);
+    }
+    assert!(allocated[1] <= 12 * allocated[0], "{allocated:?} bytes");
+}
+
+async fn count_in_small_pages(store: &MemoryStore) -> usize {
+    let mut count = 0;
+    let mut after = None;
+    loop {
+        let page = store.list(&Filter::new(), after.as_ref(), 4).await.unwrap();
+        count += page.records.len();
+        after = page.next;
+        if after.is_none() {
+            return count;
+        }
     }
 }
 

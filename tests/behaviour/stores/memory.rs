@@ -1,12 +1,12 @@
 //! The memory store: the conformance kit, and the guarantees that only this store gives.
 
-use std::{panic::catch_unwind, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, panic::catch_unwind, sync::Arc, time::Duration};
 
-use support::concurrency;
+use support::{calls, concurrency};
 use tokio::{task::JoinSet, time::advance};
 use tower_idempotency::{
     Fingerprint, IdempotencyKey, MemoryStore, Scope, Store, StoredResponse, WhenFull,
-    store::{Claim, Claimed, Fenced, Filter, Lease, RecordId, State, Stats, Token},
+    store::{Claim, Claimed, Fenced, Filter, Inspect, Lease, RecordId, State, Stats, Token},
 };
 
 mod conformance {
@@ -335,4 +335,41 @@ async fn eviction_takes_the_completed_record_that_expires_first_and_no_unfinishe
     }
     assert_eq!(claim(&store, 5, LEASE).await, None);
     assert!(matches!(state(&store, 0).await, Some(State::Abandoned { .. })));
+}
+
+#[tokio::test]
+async fn overlapping_and_unfinished_listings_hide_no_record_from_each_other() {
+    let store = MemoryStore::new();
+    let filter = Filter::new();
+    let mut lasting = Vec::new();
+    // Each listing has its cursor, and the keys that it still has to return.
+    let mut listings = Vec::new();
+    for round in 0..40 {
+        for number in 0..50 {
+            let key = format!("{round}-{number}");
+            calls::claimed(&store, &key).await;
+            lasting.push(key);
+        }
+        listings.push((None, BTreeSet::from_iter(lasting.iter().cloned())));
+        let passing = calls::claimed(&store, "passing").await;
+        // The newest listing reads a short page and stays within the first shard, where the next one starts.
+        for (age, (after, missing)) in listings.iter_mut().rev().enumerate() {
+            let page = store.list(&filter, after.as_ref(), 1 + age / 4).await.unwrap();
+            for record in page.records {
+                missing.remove(record.key.as_str());
+            }
+            *after = page.next;
+        }
+        assert_eq!(store.release(&calls::id("passing"), passing).await.unwrap(), Fenced::Applied);
+    }
+    for (mut after, mut missing) in listings {
+        while let Some(cursor) = after {
+            let page = store.list(&filter, Some(&cursor), 500).await.unwrap();
+            for record in page.records {
+                missing.remove(record.key.as_str());
+            }
+            after = page.next;
+        }
+        assert_eq!(missing, BTreeSet::new());
+    }
 }
