@@ -3,6 +3,7 @@
 //! Each server is a separate process. Every round measures each case once, so that noise on the machine affects all
 //! cases alike. The clients, the server and the database share the machine's CPUs.
 
+mod bad_day;
 mod charge;
 mod database;
 #[cfg(feature = "growth")]
@@ -21,7 +22,7 @@ mod written;
 
 use std::{env, error::Error, path::PathBuf, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use clap::{Parser, ValueEnum};
+use clap::{CommandFactory, Parser, ValueEnum, parser::ValueSource};
 use tokio::runtime::Builder;
 
 use charge::{PADDING, WITHOUT_PADDING};
@@ -37,7 +38,8 @@ struct Options {
     /// The benchmark to run.
     #[arg(value_enum, default_value_t = Question::First)]
     question: Question,
-    /// The store to measure. The benchmark starts its database, and removes it afterwards.
+    /// The store to measure. The benchmark starts its database, and removes it afterwards. By default, `bad-day`
+    /// measures each store.
     #[arg(long, value_enum, default_value_t = Kind::Memory)]
     store: Kind,
     /// The duration of each measurement, in seconds.
@@ -58,7 +60,9 @@ struct Options {
     #[arg(long, conflicts_with = "pool")]
     default_pool: bool,
     /// The latency to add to each database round trip, in milliseconds. A list such as `0,1` prints a table for each.
+    /// The default of `bad-day` is `2,40`.
     #[arg(long, value_delimiter = ',', default_value = "0", value_parser = milliseconds)]
+    #[arg(default_value_if("question", "bad-day", "2,40"))]
     delay: Vec<Duration>,
     /// The payment gateway's latency in milliseconds, for `payment`.
     #[arg(long, default_value_t = 0)]
@@ -115,6 +119,9 @@ enum Question {
     Purge,
     /// The cost of each feature at ten times its usual size, relative to the usual size.
     Growth,
+    /// How soon 300 and 3,000 clients are served after a crash, with expired keys, and as duplicates of one key. Each
+    /// row is measured once.
+    BadDay,
 }
 
 fn main() -> Outcome<()> {
@@ -134,6 +141,11 @@ fn main() -> Outcome<()> {
     GATEWAY_MS.store(options.gateway, Relaxed);
     if options.gateway > 0 && (options.question != Question::Payment || payment::has_peers()) {
         return Err("--gateway needs `payment` without --peers".into());
+    }
+    if options.question == Question::BadDay {
+        let names_store = Options::command().get_matches().value_source("store") == Some(ValueSource::CommandLine);
+        let stores = if names_store { &[options.store] } else { Kind::value_variants() };
+        return bad_day::measure(&options, stores);
     }
     if options.default_pool {
         options.pool = Some(sql::DEFAULT_POOL);
@@ -178,6 +190,7 @@ fn main() -> Outcome<()> {
                 Question::Growth => growth::compare(&mut database, &options).await?,
                 #[cfg(not(feature = "growth"))]
                 Question::Growth => return Err("`growth` has to be the first argument".into()),
+                Question::BadDay => unreachable!("it starts its own databases"),
             }
         }
         Ok(())

@@ -1,11 +1,11 @@
-//! Proxies between the server and the database, which add network latency or count bytes.
+//! Proxies between the server and the database, which add network latency, and count round trips or bytes.
 
 use std::{
     io::{self, Read, Write},
     net::{Shutdown, TcpListener, TcpStream},
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
         mpsc,
     },
     thread,
@@ -14,6 +14,9 @@ use std::{
 
 /// The bytes that [`counted`] has passed to its server.
 pub static SENT: AtomicUsize = AtomicUsize::new(0);
+
+/// How often a connection through any proxy has sent something after it had got a reply.
+pub static ROUND_TRIPS: AtomicUsize = AtomicUsize::new(0);
 
 /// Bytes for the server, and when they arrive. No bytes end the connection.
 type Packet = (Instant, Arc<TcpStream>, Vec<u8>);
@@ -49,8 +52,18 @@ fn proxy(port: u16, send: impl Fn(&Arc<TcpStream>, &[u8]) + Clone + Send + 'stat
             // The database may still be starting.
             let Ok(server) = TcpStream::connect(("127.0.0.1", port)).map(Arc::new) else { continue };
             let (send, to) = (send.clone(), Arc::clone(&server));
-            read(Arc::clone(&client), move |bytes| send(&to, bytes));
-            read(server, move |bytes| deliver(&client, bytes));
+            let has_reply = Arc::new(AtomicBool::new(true));
+            let had_reply = Arc::clone(&has_reply);
+            read(Arc::clone(&client), move |bytes| {
+                if !bytes.is_empty() && had_reply.swap(false, Relaxed) {
+                    ROUND_TRIPS.fetch_add(1, Relaxed);
+                }
+                send(&to, bytes);
+            });
+            read(server, move |bytes| {
+                has_reply.store(true, Relaxed);
+                deliver(&client, bytes);
+            });
         }
     });
     Ok(own)
