@@ -2,6 +2,7 @@
 //!
 //! Both builds of `background/` run each mode on each store, with two sizes of table, and with and without blocked
 //! keys. The program counts its store calls, tasks and heap, and each server counts its statements and rows.
+//! On the stores that have a server, both builds also serve the bursts of a bad day, whose round trips a proxy counts.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +12,7 @@ use std::{
 };
 
 use sqlx::{MySqlPool, PgPool, SqlitePool, postgres::PgPoolOptions};
-use support::{calls::until, mysql, postgres, redis_server, sql::SqlPool, sqlite::Folder};
+use support::{calls::until, mysql, postgres, proxy::Proxy, redis_server, sql::SqlPool, sqlite::Folder};
 use tokio::runtime::Runtime;
 
 use crate::{
@@ -33,6 +34,9 @@ const MODES: [&str; 8] = [
 /// The completed and the blocked records of each table. The scan reads a thousand records at a time.
 const TABLES: [(u32, u32); 4] = [(250, 0), (250, 5), (2500, 0), (2500, 50)];
 
+/// The bursts of `background/bad_day.rs`.
+const BAD_DAYS: [&str; 3] = ["crash", "expired", "duplicates"];
+
 const MINUTES: f64 = 5.0;
 const REQUESTS_PER_MINUTE: u32 = 12;
 
@@ -42,6 +46,9 @@ const RUNS: usize = 5;
 
 /// The bytes of a run may grow by this much in any case. That is a connection's buffers, or a few static tables.
 const SPARE_BYTES: f64 = 32.0 * 1024.0;
+
+/// The round trips of a burst may grow by this many in any case, because timing decides which calls share one.
+const SPARE_ROUND_TRIPS: f64 = 10.0;
 
 /// An intended growth.
 struct Accepted {
@@ -66,6 +73,13 @@ enum Place {
     Redis(redis_server::Server),
 }
 
+/// What both builds have to serve.
+#[derive(Clone, Copy)]
+enum Day {
+    Ordinary,
+    Bad,
+}
+
 struct Bench {
     /// The paths of the old and the new build.
     builds: [String; 2],
@@ -77,9 +91,18 @@ struct Bench {
 #[test]
 #[ignore = "scripts/check-releases builds the release"]
 fn no_count_has_grown_by_a_tenth_since_the_previous_release() {
-    let stores = ["postgres", "mysql", "redis", "sqlite", "memory"];
+    assert_no_growth(["postgres", "mysql", "redis", "sqlite", "memory"], Day::Ordinary);
+}
+
+#[test]
+#[ignore = "scripts/check-releases builds the release"]
+fn no_count_of_a_bad_day_has_grown_by_a_tenth_since_the_previous_release() {
+    assert_no_growth(["postgres", "mysql", "redis"], Day::Bad);
+}
+
+fn assert_no_growth<const N: usize>(stores: [&'static str; N], day: Day) {
     let grown = thread::scope(|scope| {
-        let threads = stores.map(|store| scope.spawn(move || Runtime::new().unwrap().block_on(compare_on(store))));
+        let threads = stores.map(|store| scope.spawn(move || Runtime::new().unwrap().block_on(compare_on(store, day))));
         Vec::from_iter(threads.into_iter().flat_map(|thread| thread.join().unwrap()))
     });
     let accepted = Vec::from_iter(ACCEPTED.iter().filter(|accepted| accepted.release == built_release()));
@@ -95,10 +118,16 @@ fn each_accepted_growth_is_in_the_changelog_of_the_next_version() {
     assert_eq!([growth(&old, &same).len(), growth(&old, &grown).len(), growth(&grown, &old).len()], [0, 1, 0]);
 }
 
-async fn compare_on(name: &'static str) -> Vec<String> {
+async fn compare_on(name: &'static str, day: Day) -> Vec<String> {
     let new = env::var("TOWER_IDEMPOTENCY_NEW_BACKGROUND").unwrap_or(env!("CARGO_BIN_EXE_background").to_owned());
     let builds = [released("background"), new];
-    let compare = async |url: &str, place| Bench { builds, name, url: url.to_owned(), place }.compare().await;
+    let compare = async |url: &str, place| {
+        let bench = Bench { builds, name, url: url.to_owned(), place };
+        match day {
+            Day::Ordinary => bench.compare().await,
+            Day::Bad => bench.compare_bad_days().await,
+        }
+    };
     match name {
         "postgres" => {
             let server = postgres::Server::own();
@@ -174,9 +203,50 @@ impl Bench {
         counts
     }
 
+    /// Returns a line for each count of a bad day that has grown.
+    async fn compare_bad_days(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        self.start(0, (0, 0), &["fill"]);
+        for case in BAD_DAYS {
+            let mut old = Vec::new();
+            let mut new = Vec::new();
+            while old.is_empty() || old.len() < RUNS && !growth(&old, &new).is_empty() {
+                old.push(self.count_burst(0, case).await);
+                new.push(self.count_burst(1, case).await);
+            }
+            println!("{}, bad day, {case}: from {old:?} to {new:?}", self.name);
+            for (name, old, new) in growth(&old, &new) {
+                lines.push(format!("{}, bad day, {case}: {name} have grown from {old} to {new}", self.name));
+            }
+        }
+        lines
+    }
+
+    /// Returns the counts of one burst, whose records the same build has prepared.
+    async fn count_burst(&self, build: usize, case: &str) -> Counts {
+        self.place.remove("traffic").await;
+        self.run(build, &[&self.url, "prepare", case]);
+
+        let port = self.place.port();
+        let proxy = Proxy::before(([127, 0, 0, 1], port).into()).await;
+        let url = self.url.replace(&format!(":{port}"), &format!(":{}", proxy.port()));
+        let mut output = Vec::new();
+        let round_trips = proxy.round_trips(async { output = self.run(build, &[&url, "burst", case]) }).await;
+        assert!(!round_trips.is_empty(), "{url} does not lead through the proxy");
+
+        let mut counts: Counts = serde_json::from_slice(&output).unwrap();
+        counts.insert("round trips".to_owned(), round_trips.len() as f64);
+        counts
+    }
+
     fn start(&self, build: usize, (records, blocked): (u32, u32), arguments: &[&str]) -> Vec<u8> {
+        self.run(build, &[&[&*self.url, &records.to_string(), &blocked.to_string()], arguments].concat())
+    }
+
+    /// Runs a build of the program, and returns what it prints.
+    fn run(&self, build: usize, arguments: &[&str]) -> Vec<u8> {
         let mut command = Command::new(&self.builds[build]);
-        command.args([&self.url, &records.to_string(), &blocked.to_string()]).args(arguments);
+        command.args(arguments);
         let output = command.stderr(Stdio::inherit()).output().unwrap();
         assert!(output.status.success(), "{command:?}");
         output.stdout
@@ -188,7 +258,9 @@ fn growth(old: &[Counts], new: &[Counts]) -> Vec<(String, f64, f64)> {
     let grown = |name: &String| {
         let old = old.iter().map(|counts| counts[name]).fold(0.0, f64::max);
         let new = new.iter().map(|counts| counts[name]).fold(f64::MAX, f64::min);
-        let is_spare = name.ends_with("bytes") && new - old <= SPARE_BYTES;
+        let has_spare_bytes = name.ends_with("bytes") && new - old <= SPARE_BYTES;
+        let has_spare_round_trips = name == "round trips" && new - old <= SPARE_ROUND_TRIPS;
+        let is_spare = has_spare_bytes || has_spare_round_trips;
         (new * 10.0 > old * 11.0 && !is_spare).then(|| (name.clone(), old, new))
     };
     old[0].keys().filter_map(grown).collect()
@@ -201,6 +273,15 @@ impl Place {
             Self::Postgres(pool) => Some(pool),
             Self::MySql(pool) => Some(pool),
             Self::Memory | Self::Redis(_) => None,
+        }
+    }
+
+    fn port(&self) -> u16 {
+        match self {
+            Self::Postgres(pool) => pool.connect_options().get_port(),
+            Self::MySql(pool) => pool.connect_options().get_port(),
+            Self::Redis(server) => server.port,
+            Self::Memory | Self::Sqlite(_) => unreachable!("this store has no server"),
         }
     }
 

@@ -3,7 +3,10 @@
 //! `background URL RECORDS BLOCKED fill` fills a store. `background URL RECORDS BLOCKED MODE REQUESTS` sends this many
 //! requests in each minute, or only a first one if the number is 0. `../costs.rs` compares the output of two builds, so
 //! this program has to compile against the previous release too.
+//!
+//! `background URL prepare CASE` leaves the records of a bad day, and `background URL burst CASE` sends its clients.
 
+mod bad_day;
 mod service;
 mod store;
 
@@ -35,6 +38,9 @@ const LONGEST_PING: Duration = Duration::from_millis(20);
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), BoxError> {
     let arguments = Vec::from_iter(env::args().skip(1));
+    if let [url, command, case] = &arguments[..] {
+        return bad_day::run(url, command, case).await;
+    }
     let [url, records, blocked, mode, requests @ ..] = &arguments[..] else { return Err("too few arguments".into()) };
     let store = Counted::open(url, mode == "fill").await?;
     if mode == "fill" || url == "memory" {
