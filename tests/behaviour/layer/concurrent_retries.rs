@@ -17,7 +17,7 @@ fn watched() -> (Arc<Watched>, IdempotencyLayer<Arc<Watched>>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn of_64_requests_at_once_one_runs_and_the_others_get_409_or_its_response() {
     for http in Http::each() {
-        // The claims of one key wait for one another, which takes long on a busy machine.
+        // On a busy machine, the claims can take longer than the default timeout.
         let server = counting(fresh_store(), |layer| layer.store_timeout(PATIENCE)).await;
         for round in 1..=rounds(250) {
             let barrier = Barrier::new(64);
