@@ -27,7 +27,7 @@ enum Found {
     #[default]
     Nothing,
     Response(StoredResponse),
-    /// The record rejects retries. Each waiter needs its own claim to learn the details, but need not wait for its turn.
+    /// The record rejects retries. Each waiter needs its own claim for the details, but need not wait for its turn.
     Rejection,
 }
 
