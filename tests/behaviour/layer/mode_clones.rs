@@ -24,9 +24,10 @@ async fn a_clone_with_transactions_has_the_defaults_of_the_constructor() {
 async fn only_the_clone_has_a_transaction_and_its_retry_after_a_failed_commit_writes_once() {
     let ledger = Ledger::new();
     let plain = configure(IdempotencyLayer::new(ledger.clone()));
-    let write = post(async |attempt: Attempt| match attempt.transaction::<Pen>() {
-        Ok(pen) => Ok(pen.write("charge")),
-        Err(_) => Err(StatusCode::FORBIDDEN),
+    let write = post(async |attempt: Attempt| {
+        let Ok(pen) = attempt.transaction::<Pen>() else { return StatusCode::FORBIDDEN };
+        pen.write("charge");
+        StatusCode::OK
     });
     let transactional = behind(plain.clone().with_transactions(), write.clone());
     assert_eq!(post_to(&behind(plain, write), &[], "").await.status, 403);
