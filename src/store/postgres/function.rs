@@ -62,15 +62,17 @@ pub(super) struct Usable {
 
 impl Usable {
     pub(super) async fn find(connection: &mut PgConnection, table: &str) -> Result<Self, Error> {
-        let complete = Function::Complete.is_callable(table);
-        let receipt = Function::Receipt.is_callable(table);
-        let keep_role = Function::KeepRole.is_callable(table);
-        let with_role = Function::ReceiptWithRole.is_callable(table);
+        let functions = [Function::Complete, Function::Receipt, Function::KeepRole, Function::ReceiptWithRole];
+        let sources = functions.map(|function| function.callable_source(table)).join(", ");
         let oid = format!("to_regprocedure({})", quoted(&Function::ReceiptWithRole.signature(table)));
-        let is_public = is_public(table, &oid);
-        let find = format!("{TAG} select {complete}, {receipt}, {keep_role} and {with_role} and {is_public}");
+        let find = format!("{TAG} select {sources}, {}", is_public(table, &oid));
         let row = sqlx::raw_sql(AssertSqlSafe(find)).fetch_one(connection).await?;
-        Ok(Self { complete: row.try_get(0)?, receipt: row.try_get(1)?, roles: row.try_get(2)? })
+        let complete = Function::Complete.has_source(table, row.try_get(0)?);
+        let receipt = Function::Receipt.has_source(table, row.try_get(1)?);
+        let keep_role = Function::KeepRole.has_source(table, row.try_get(2)?);
+        let with_role = Function::ReceiptWithRole.has_source(table, row.try_get(3)?);
+        let is_public: bool = row.try_get(4)?;
+        Ok(Self { complete, receipt, roles: keep_role && with_role && is_public })
     }
 }
 
@@ -82,17 +84,21 @@ impl Function {
         format!("{TAG} select {}({})", self.name(table), Vec::from_iter(typed).join(", "))
     }
 
-    /// Returns a condition that is true if the session may call the function. A function is ignored if its owner
-    /// differs from the table's owner, or if its body differs, as happens after a schema was renamed.
-    fn is_callable(self, table: &str) -> String {
+    /// Returns a subquery for the function's source. It is null if the session may not call the function, or if the
+    /// function's owner differs from the table's owner.
+    fn callable_source(self, table: &str) -> String {
         format!(
-            "exists (select from pg_proc p join pg_class c on c.relowner = p.proowner \
-             where c.oid = to_regclass({}) and p.oid = to_regprocedure({}) and p.prosrc = {} \
+            "(select p.prosrc from pg_proc p join pg_class c on c.relowner = p.proowner \
+             where c.oid = to_regclass({}) and p.oid = to_regprocedure({}) \
              and has_function_privilege(p.oid, 'execute'))",
             quoted(table),
             quoted(&self.signature(table)),
-            quoted(&self.body(table)),
         )
+    }
+
+    /// Returns whether the server's source is this function's body. It differs after a schema was renamed.
+    fn has_source(self, table: &str, source: Option<&str>) -> bool {
+        source.is_some_and(|source| source == self.body(table))
     }
 
     /// Creates the function if the session owns the table and the server allows it, or gives an existing one the
@@ -103,12 +109,12 @@ impl Function {
             "{TAG} select {}, \
              exists (select from pg_proc where oid = to_regprocedure({}) and 'enable_seqscan=off' = any(proconfig)), \
              exists (select from pg_class where oid = to_regclass({}) and pg_get_userbyid(relowner) = current_user)",
-            self.is_callable(table),
+            self.callable_source(table),
             quoted(&signature),
             quoted(table),
         );
         let row = sqlx::raw_sql(AssertSqlSafe(describe)).fetch_one(&mut *connection).await?;
-        let is_found: bool = row.try_get(0)?;
+        let is_found = self.has_source(table, row.try_get(0)?);
         let avoids_scans: bool = row.try_get(1)?;
         let is_owner: bool = row.try_get(2)?;
         let settings = self.settings();
