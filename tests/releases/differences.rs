@@ -75,6 +75,7 @@ const ACCEPTED: &[Accepted] = &[
         "recovery starts when it is due",
     ),
     since_0_4_0(Change::NewCode { code: "stream_timed_out", parts: &["Stream"] }, "`stream_timed_out`"),
+    since_0_4_0(Change::NewCode { code: "guard_keyless_ignored", parts: &["GuardKeyless"] }, "`guard_keyless_ignored`"),
 ];
 
 const fn since_0_4_0(change: Change, changelog: &'static str) -> Accepted {
