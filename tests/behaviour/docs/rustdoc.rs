@@ -65,7 +65,7 @@ fn no_doc_comment_sends_the_reader_out_of_the_package() {
     let manifest = read("Cargo.toml");
     for path in [sources("src"), sources("examples")].concat() {
         for (place, line) in doc_lines(&path) {
-            for missing in ["tests/", "checks/", "scripts/", "-p tests"] {
+            for missing in ["tests/", "scripts/", "-p tests"] {
                 assert!(!line.contains(missing), "{place} names {missing}, which the package lacks");
             }
             if let Some((_, rest)) = line.split_once("--example ") {

@@ -1,4 +1,4 @@
-//! Delivers events as Stripe does. `checks/senders` signs them with Stripe's own library.
+//! Delivers events as Stripe does. `tests/libraries/senders` signs them with Stripe's own library.
 
 use std::time::UNIX_EPOCH;
 

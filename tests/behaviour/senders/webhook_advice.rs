@@ -64,7 +64,7 @@ fn a_blank_secret_is_a_mistake() {
 #[test]
 fn the_page_names_the_versions_that_its_code_is_tested_with() {
     let page = read("docs/webhooks.md");
-    let manifest = read("checks/Cargo.toml");
+    let manifest = read("tests/libraries/Cargo.toml");
     let printed = page.split_once("```toml\n").unwrap().1.split_once("```").unwrap().0;
     let version = |line: &str| line.split('"').nth(1).unwrap().to_owned();
     let in_text = page.split('`').find(|code| code.starts_with("standardwebhooks = ")).unwrap();

@@ -1,4 +1,4 @@
-//! The webhook preset. `checks/senders` runs it with real signatures.
+//! The webhook preset. `tests/libraries/senders` runs it with real signatures.
 
 use axum::body::Body;
 use support::log::Log;

@@ -49,7 +49,7 @@ async fn the_recipe_for_each_driver_commits_once_with_the_store_on_tls() {
     assert!(Command::new(program).arg(database.url()).arg(certificate).status().unwrap().success());
 }
 
-/// The cases are in `payments.rs`, `payouts.rs`, `runbook.rs` and `upgrade.rs` of `checks/drivers/existing`.
+/// The cases are in `payments.rs`, `payouts.rs`, `runbook.rs` and `upgrade.rs` of `tests/libraries/drivers/existing`.
 #[ignore = "`scripts/check servers` builds the program"]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recipe_for_an_existing_handler_charges_once_and_leaves_no_key_stuck() {

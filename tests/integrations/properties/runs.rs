@@ -100,7 +100,7 @@ fn parameters_after_a_key_are_read_as_rfc_9651_says() {
 /// What a fuzzer found once, and where it starts from.
 #[test]
 fn the_seeds_of_the_fuzz_targets_hold() {
-    let seeds = root().join("fuzz/seeds");
+    let seeds = root().join("tests/fuzz/seeds");
     type Holds = fn(&[u8]);
     let targets: [(&str, Holds); 7] = [
         ("canonical_json", fingerprints::json),

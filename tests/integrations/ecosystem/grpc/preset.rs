@@ -189,7 +189,7 @@ async fn the_retry_policy_of_grpcio_reaches_the_replay() {
     tokio::spawn(async move { call(&mut connect(server).await, keyed("7 eur")).await });
     charges.runs.reach(1).await;
     let mut python = Command::new("python3");
-    python.arg(root().join("checks/senders/clients/charge.py")).arg(server.to_string());
+    python.arg(root().join("tests/clients/charge.py")).arg(server.to_string());
     assert!(tokio::task::spawn_blocking(move || python.status()).await.unwrap().unwrap().success());
     assert_eq!(charges.runs.total(), 3);
 }

@@ -64,7 +64,7 @@ mod in_tickets {
     user_of!("tickets");
 }
 
-/// Only `checks` builds actix-web, so this has stand-ins for its trait and its request.
+/// Only `tests/libraries` builds actix-web, so this has stand-ins for its trait and its request.
 mod in_actix {
     use std::{
         cell::{Ref, RefCell, RefMut},
