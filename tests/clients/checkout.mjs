@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 
-import { launch } from "../page/example.mjs";
+import { launch } from "../page/chromium.mjs";
 
 const PLAIN = "application/x-www-form-urlencoded";
 

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 
-import { launch } from "../page/example.mjs";
+import { launch } from "../page/chromium.mjs";
 
 const shop = process.argv[2];
 // Playwright turns off the cache in which browsers keep whole pages, and they do not always have a page there.

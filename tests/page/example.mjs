@@ -4,14 +4,16 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
-import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
-import { join, resolve } from "node:path";
+import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { after, before } from "node:test";
+import { fileURLToPath } from "node:url";
 
-const { PAYMENTS, CHROMIUM, MODULES } = process.env;
-const { chromium } = createRequire(`${MODULES}/`)("playwright-core");
+import { launch } from "./chromium.mjs";
+
+/** `just test` builds this program. */
+const PAYMENTS = fileURLToPath(new URL("../../target/debug/payments", import.meta.url));
 
 export const BOUND = { timeout: 120_000 };
 
@@ -24,22 +26,6 @@ export const PAYING = ["Pay", "50 at once", "Hang up", "Crash the server", "Neve
  * @returns {object} The settings of a browser with a touch screen.
  */
 export const phone = (width, height) => ({ viewport: { width, height }, hasTouch: true, isMobile: true });
-
-const launch = ({ args = [], ...options } = {}) =>
-  chromium.launch({
-    ...options,
-    executablePath: CHROMIUM,
-    // Chromium refuses to start as root with its sandbox.
-    chromiumSandbox: process.getuid?.() !== 0,
-    args: [
-      "--disable-background-networking",
-      "--disable-component-update",
-      "--disable-quic",
-      "--disable-sync",
-      "--no-first-run",
-      ...args,
-    ],
-  });
 
 let browser;
 before(async () => {
@@ -86,7 +72,7 @@ export class Server {
    */
   async start(options) {
     const settings = { cwd: this.folder, stdio: ["ignore", "pipe", "inherit"] };
-    this.process = spawn(resolve(PAYMENTS), ["--listen", this.address, ...options], settings);
+    this.process = spawn(PAYMENTS, ["--listen", this.address, ...options], settings);
     running.add(this.process);
     const lines = createInterface({ input: this.process.stdout });
     const [line] = await once(lines, "line");
