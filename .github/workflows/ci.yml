@@ -18,8 +18,8 @@ concurrency:
 env:
   CARGO_INCREMENTAL: 0
 
-# Most jobs run on Debian, where the scripts install the servers themselves. The version of Rust is fixed, because each
-# release of clippy brings new warnings. `--init` collects the servers that the tests kill.
+# Most jobs run on Debian, where `just setup` installs the servers. The version of Rust is fixed, because each release
+# of clippy brings new warnings. `--init` collects the servers that the tests kill, and some tests mount a disk.
 jobs:
   # The README's test command needs no server and no root, so it runs outside a container as the runner's user.
   readme:
@@ -40,68 +40,55 @@ jobs:
       - if: runner.os == 'Windows'
         run: cargo test --workspace
 
-  test:
-    name: test (${{ matrix.dependencies }} dependencies)
+  just:
+    name: just ${{ matrix.command }}
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 75
     container:
       image: rust:1.95-bookworm
-      options: --init
+      options: --init --cap-add SYS_ADMIN --security-opt apparmor=unconfined
     strategy:
       fail-fast: false
       matrix:
-        dependencies: [locked, newest]
+        command:
+          - lint
+          - test
+          - release-check ignored
+          - release-check thorough
+          - release-check features
+          - release-check package
+          - release-check servers
+          - release-check versions
     steps:
       - uses: actions/checkout@v6
-      - if: matrix.dependencies == 'newest'
-        run: cargo update
-        env:
-          CARGO_RESOLVER_INCOMPATIBLE_RUST_VERSIONS: allow
-      - run: scripts/test
+        with:
+          # The tests build the previous release, and clone the repository. 0 fetches the whole history.
+          fetch-depth: 0
       # The public vectors of RFC 8785 are not part of this repository.
       - uses: actions/checkout@v6
         with:
           repository: cyberphone/json-canonicalization
           ref: 19d51d7fe467d4706a3ff08adf8a748f29fc21e0
           path: target/vectors
-      - run: |
-          mv target/vectors/testdata target/vectors/jcs
-          TOWER_IDEMPOTENCY_VECTORS=$PWD/target/vectors scripts/test --ignored public_vectors
-
-  check:
-    name: ${{ matrix.group }}
-    runs-on: ubuntu-latest
-    timeout-minutes: 45
-    container:
-      image: rust:1.95-bookworm
-      options: --init
-    strategy:
-      fail-fast: false
-      matrix:
-        group: [lint, licences, features, docs, oldest, models, releases, servers, libraries, long, package, install, stores, systems, lowest, newest]
-    steps:
-      - uses: actions/checkout@v6
-        with:
-          # Several groups compare with the previous release, or clone the repository. 0 fetches the whole history.
-          fetch-depth: 0
-      # The checkout belongs to another user than that of the container.
-      - run: git config --global --add safe.directory '*'
-      - run: rustup component add clippy rustfmt
-      # The script uses it to fetch its tools, the newest servers, and older versions of Rust.
       - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
           generate-run-shell: false
-      # Debian's Node.js is too old for Playwright.
-      - if: matrix.group == 'servers' || matrix.group == 'libraries'
-        uses: actions/setup-node@v6
-        with:
-          node-version: 20
-      - run: scripts/check ${{ matrix.group }}
+      - run: |
+          micromamba create --yes --file environment.yml --prefix "$PWD/target/environment"
+          echo "$PWD/target/environment/bin" >>"$GITHUB_PATH"
+      - run: |
+          # The checkout belongs to another user than that of the container.
+          git config --global --add safe.directory '*'
+          rustup component add clippy rustfmt
+          mv target/vectors/testdata target/vectors/jcs
+          just setup --yes
+          just release-check setup --yes
+      - run: TOWER_IDEMPOTENCY_VECTORS=$PWD/target/vectors just ${{ matrix.command }}
       # A push that changes the list of versions is a release.
-      - if: matrix.group == 'releases' && github.event_name == 'push'
-        run: git diff --quiet ${{ github.event.before }} -- tests/releases/versions.txt || scripts/check-releases --package
+      - if: matrix.command == 'release-check package' && github.event_name == 'push'
+        run: git diff --quiet ${{ github.event.before }} -- tests/releases/versions.txt || just release-check version
 
   nightly-docs:
     name: docs (nightly, as on docs.rs)
@@ -109,10 +96,11 @@ jobs:
     timeout-minutes: 20
     env:
       RUSTUP_TOOLCHAIN: nightly
+      RUSTDOCFLAGS: --cfg docsrs -D warnings
     steps:
       - uses: actions/checkout@v6
       - run: rustup toolchain install nightly --profile default
-      - run: scripts/check docs
+      - run: cargo doc --locked --no-deps --all-features
 
   advisories:
     runs-on: ubuntu-latest
