@@ -1,8 +1,6 @@
 //! Choosing a gateway's key, late retries and loops, as `docs/handlers.md` and `stable_key` advise.
 
 use std::{
-    collections::BTreeSet,
-    convert::Infallible,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -13,31 +11,14 @@ use axum::{
     http::{Request, StatusCode},
     routing::post,
 };
-use tokio::{
-    task::yield_now,
-    time::{advance, pause},
-};
+use tokio::time::{advance, pause};
 use tower::{BoxError, ServiceExt};
 use tower_idempotency::{
     Attempt, IdempotencyLayer, MemoryStore, OnAbandoned, Once, Outcome,
     testing::crash::{self, Trial},
 };
 
-/// Charges once for each key.
-#[derive(Clone, Default)]
-struct Gateway(Arc<Mutex<BTreeSet<String>>>);
-
-impl Gateway {
-    async fn charge(&self, key: String) -> Result<(), Infallible> {
-        self.0.lock().unwrap().insert(key);
-        yield_now().await;
-        Ok(())
-    }
-
-    fn charges(&self) -> usize {
-        self.0.lock().unwrap().len()
-    }
-}
+use super::gateway::Gateway;
 
 #[tokio::test]
 async fn each_key_charges_as_the_table_says() {
@@ -60,8 +41,8 @@ async fn each_key_charges_as_the_table_says() {
                 let [by_step, by_stable_key] = gateways.clone();
                 let pay = async move |attempt: Attempt| {
                     let charge = async |key| {
-                        let Ok(()) = by_step.charge(key).await;
-                        let Ok(()) = by_stable_key.charge(attempt.stable_key("charge")).await;
+                        let Ok(()) = by_step.charge_and_yield(key).await;
+                        let Ok(()) = by_stable_key.charge_and_yield(attempt.stable_key("charge")).await;
                         Err::<(), _>((StatusCode::SERVICE_UNAVAILABLE, timeout, "no reply"))
                     };
                     attempt.step("charge", charge).await
@@ -132,7 +113,7 @@ fn items_finish_in_another_order_and_without_those_that_are_done() {
     charges_three(|attempt, _, gateway| async move {
         let open = if gateway.charges() == 0 { vec![1, 2, 3] } else { vec![3, 2] };
         for id in open {
-            attempt.item(&format!("refund {id}"), |key| gateway.charge(key)).await?;
+            attempt.item(&format!("refund {id}"), |key| gateway.charge_and_yield(key)).await?;
         }
         Ok(())
     });
@@ -142,12 +123,12 @@ fn items_finish_in_another_order_and_without_those_that_are_done() {
 fn a_skipped_step_lets_the_later_ones_run() {
     charges_three(|attempt, _, gateway| async move {
         if gateway.charges() == 0 {
-            attempt.step("deposit", |key| gateway.charge(key)).await?;
+            attempt.step("deposit", |key| gateway.charge_and_yield(key)).await?;
         } else {
             attempt.skip_step("deposit");
         }
-        attempt.step("price", |key| gateway.charge(key)).await?;
-        Ok(attempt.step("fee", |key| gateway.charge(key)).await?)
+        attempt.step("price", |key| gateway.charge_and_yield(key)).await?;
+        Ok(attempt.step("fee", |key| gateway.charge_and_yield(key)).await?)
     });
 }
 
@@ -157,7 +138,8 @@ fn a_list_beyond_the_limit_of_steps_finishes_with_a_key_for_each_item() {
         let once = once.max_steps(1);
         for id in 1..=3 {
             let gateway = gateway.clone();
-            let refund = async move |attempt: Attempt| attempt.step("refund", |key| gateway.charge(key)).await;
+            let refund =
+                async move |attempt: Attempt| attempt.step("refund", |key| gateway.charge_and_yield(key)).await;
             once.key_from("refunds/7001", id).run(refund).await?;
         }
         Ok(())
@@ -171,11 +153,11 @@ async fn a_catch_all_500_between_two_steps_is_final_only_if_the_outcome_function
         let gateway = Gateway::default();
         let own = gateway.clone();
         let handler = post(async move |attempt: Attempt| {
-            attempt.step("first", |key| own.charge(key)).await.unwrap();
+            attempt.step("first", |key| own.charge_and_yield(key)).await.unwrap();
             if !attempt.is_rerun() {
                 return StatusCode::INTERNAL_SERVER_ERROR;
             }
-            attempt.step("second", |key| own.charge(key)).await.unwrap();
+            attempt.step("second", |key| own.charge_and_yield(key)).await.unwrap();
             StatusCode::CREATED
         });
         let app = Router::new().route("/", handler).route_layer(layer);

@@ -20,12 +20,14 @@ use tokio::{runtime::Runtime, time::sleep};
 use tower::ServiceExt;
 use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, StepError};
 
+use super::gateway::Gateway;
+
 type Charged = Result<(StatusCode, String), StepError<Infallible>>;
 
 async fn create_charge(State(shop): State<Shop>, attempt: Attempt, amount: String) -> Charged {
     let charge = attempt.step("charge", async |key| {
         shop.pass("before the gateway is called").await;
-        let charge = shop.gateway.charge(&key);
+        let charge = shop.gateway.charge(key);
         shop.pass("after the gateway has charged").await;
         Ok(charge)
     });
@@ -34,18 +36,6 @@ async fn create_charge(State(shop): State<Shop>, attempt: Attempt, amount: Strin
     shop.books.lock().unwrap().insert(charge.clone(), amount);
     shop.pass("before the response is stored").await;
     Ok((StatusCode::CREATED, charge))
-}
-
-/// A gateway that takes idempotency keys.
-#[derive(Clone, Default)]
-struct Gateway(Arc<Mutex<HashMap<String, String>>>);
-
-impl Gateway {
-    fn charge(&self, key: &str) -> String {
-        let mut charges = self.0.lock().unwrap();
-        let id = format!("ch_{}", charges.len() + 1);
-        charges.entry(key.to_owned()).or_insert(id).clone()
-    }
 }
 
 #[derive(Clone, Default)]
@@ -101,7 +91,7 @@ fn a_step_charges_once_wherever_the_process_dies() {
             }
         });
         assert_eq!(response.status(), StatusCode::CREATED, "{window}");
-        assert_eq!(shop.gateway.0.lock().unwrap().len(), 1, "one charge: {window}");
+        assert_eq!(shop.gateway.charges(), 1, "one charge: {window}");
         assert_eq!(shop.books.lock().unwrap().len(), 1, "one entry: {window}");
     }
 }

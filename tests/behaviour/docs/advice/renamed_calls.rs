@@ -1,12 +1,9 @@
 //! What a deployment that renames a call does to partially completed orders, as `docs/handlers.md` describes.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-};
-
 use serde::{Deserialize, Serialize};
 use tower_idempotency::{Attempt, MemoryStore, Once, StepError};
+
+use super::gateway::Gateway;
 
 type Paid = Result<(), StepError<&'static str>>;
 
@@ -14,12 +11,13 @@ type Paid = Result<(), StepError<&'static str>>;
 #[derive(Clone)]
 struct Shop {
     once: Once,
-    charges: Arc<Mutex<BTreeSet<(String, String)>>>,
+    north: Gateway,
+    south: Gateway,
 }
 
 impl Shop {
     fn new() -> Self {
-        Self { once: Once::new(MemoryStore::new()).resumable(), charges: Arc::default() }
+        Self { once: Once::new(MemoryStore::new()).resumable(), north: Gateway::default(), south: Gateway::default() }
     }
 
     /// Makes an attempt with this version of the handler, and returns whether it has finished the order.
@@ -33,7 +31,11 @@ impl Shop {
 
     /// The reply to the first attempt is lost.
     async fn charge(&self, attempt: &Attempt, gateway: &str, key: String) -> Result<(), &'static str> {
-        self.charges.lock().unwrap().insert((gateway.to_owned(), key));
+        match gateway {
+            "north" => self.north.charge(key),
+            "south" => self.south.charge(key),
+            other => panic!("there is no gateway {other}"),
+        };
         if attempt.is_rerun() { Ok(()) } else { Err("timeout") }
     }
 
@@ -63,8 +65,9 @@ impl Shop {
         attempt.item(item, |key| self.charge(&attempt, "north", key)).await
     }
 
-    fn gateways(&self) -> Vec<String> {
-        self.charges.lock().unwrap().iter().map(|(gateway, _)| gateway.clone()).collect()
+    /// Returns the name of the gateway for each charge.
+    fn gateways(&self) -> Vec<&'static str> {
+        [vec!["north"; self.north.charges()], vec!["south"; self.south.charges()]].concat()
     }
 }
 

@@ -1,11 +1,8 @@
 //! Falling back to a second gateway, as the documentation of `Attempt::step` advises.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-};
-
 use tower_idempotency::{Attempt, MemoryStore, Once, StepError};
+
+use super::gateway::Gateway;
 
 /// What the first gateway does with a call.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -16,11 +13,9 @@ enum Call {
     RefusesConnection,
 }
 
-/// The keys under which the two gateways have charged.
-type Ledger = Arc<Mutex<BTreeSet<String>>>;
-
-async fn pay(attempt: Attempt, call: Call, falls_back: &[Call], ledger: Ledger) -> Result<u8, StepError<Call>> {
-    let charge = |key| ledger.lock().unwrap().insert(key);
+/// The two gateways get different step keys, so one `Gateway` counts the charges of both.
+async fn pay(attempt: Attempt, call: Call, falls_back: &[Call], ledger: Gateway) -> Result<u8, StepError<Call>> {
+    let charge = |key| ledger.charge(key);
     let first = async |key| {
         if matches!(call, Call::Charges | Call::ChargesAndTimesOut) {
             charge(key);
@@ -37,14 +32,14 @@ async fn pay(attempt: Attempt, call: Call, falls_back: &[Call], ledger: Ledger) 
 /// Makes an attempt for each call. Returns the gateway that the result names, and the number of charges.
 async fn attempts(mode: fn(Once) -> Once, calls: &[Call], falls_back: &'static [Call]) -> (Option<u8>, usize) {
     let once = mode(Once::new(MemoryStore::new()));
-    let ledger = Ledger::default();
+    let ledger = Gateway::default();
     let mut gateway = None;
     for &call in calls {
         let ledger = ledger.clone();
         let paid = once.key("orders", "k").run(move |attempt| pay(attempt, call, falls_back, ledger));
         gateway = paid.await.ok().map(|paid| paid.into_result());
     }
-    (gateway, ledger.lock().unwrap().len())
+    (gateway, ledger.charges())
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,6 @@
 
 use std::future::pending;
 
-use axum::body::Body;
 use tower_idempotency::store::StoredStep;
 
 use crate::engine::harness::*;
@@ -20,22 +19,6 @@ fn failed<E>(_: E) -> StatusCode {
 
 fn recommended<S: Store>(store: S) -> IdempotencyLayer<S> {
     rerunning(store).recommended()
-}
-
-/// Sends one key so many times, and returns the statuses.
-async fn send<const N: usize, F>(
-    layer: &IdempotencyLayer<impl Store>,
-    handler: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static,
-) -> [u16; N]
-where
-    F: Future<Output: IntoResponse> + Send + 'static,
-{
-    let (app, mut statuses) = (Router::new().route("/", post_boxed(handler)).route_layer(layer.clone()), [0; N]);
-    for status in &mut statuses {
-        let request = Request::post("/").header("idempotency-key", "k").body(Body::empty()).unwrap();
-        *status = app.clone().oneshot(request).await.unwrap().status().as_u16();
-    }
-    statuses
 }
 
 /// Returns a layer whose key `k` was interrupted after its step or item `charge` had ended in this way.
