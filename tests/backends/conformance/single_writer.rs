@@ -11,11 +11,11 @@ use tokio::{
 };
 use tower_idempotency::{
     Store, StoredResponse,
-    store::{Claim, Claimed, Lease, ReceiptStatement, RecordId, StoreError, Token},
+    store::{Claim, Claimed, Lease, RecordId, StoreError, Token},
     testing::{Application, ApplicationTransaction},
 };
 
-use super::{bank::Bank, receipts_kit::FLAWS};
+use super::{bank::Bank, holding::HoldingTransaction, receipts_kit::FLAWS};
 
 /// The default of sqlx for SQLite.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,11 +29,6 @@ struct SingleWriter {
 }
 
 struct Shop(Hooked<SingleWriter>);
-
-struct Transaction {
-    inner: Box<dyn ApplicationTransaction>,
-    _lock: Held,
-}
 
 struct Held {
     total: OwnedMutexGuard<Duration>,
@@ -89,18 +84,8 @@ impl Application for Shop {
 
     async fn begin(&self) -> Box<dyn ApplicationTransaction> {
         let Hooked(database) = &self.0;
-        Box::new(Transaction { _lock: database.lock().await, inner: database.bank.begin().await })
-    }
-}
-
-#[async_trait]
-impl ApplicationTransaction for Transaction {
-    async fn execute(&mut self, statement: ReceiptStatement) -> Result<(), StoreError> {
-        self.inner.execute(statement).await
-    }
-
-    async fn commit(self: Box<Self>) -> Result<(), StoreError> {
-        self.inner.commit().await
+        let lock = database.lock().await;
+        Box::new(HoldingTransaction::new(database.bank.begin().await, lock))
     }
 }
 

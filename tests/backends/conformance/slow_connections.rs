@@ -13,11 +13,11 @@ use support::hooks::{Hooked, Hooks, Receipts, Written};
 use tokio::time::sleep;
 use tower_idempotency::{
     Store, StoredResponse,
-    store::{Claim, Claimed, Lease, ReceiptStatement, Record, RecordId, StoreError, Token},
+    store::{Claim, Claimed, Lease, Record, RecordId, StoreError, Token},
     testing::{Application, ApplicationTransaction},
 };
 
-use super::{bank::Overriding, receipts_kit::FLAWS, slow_stores::passes};
+use super::{bank::Overriding, holding::HoldingTransaction, receipts_kit::FLAWS, slow_stores::passes};
 
 const ROUND_TRIP: Duration = Duration::from_millis(2);
 
@@ -33,11 +33,6 @@ struct Pooled {
 struct Connection(Arc<AtomicUsize>);
 
 struct Shop(Hooked<Pooled>);
-
-struct Transaction {
-    inner: Box<dyn ApplicationTransaction>,
-    _connection: Connection,
-}
 
 impl Pooled {
     /// Takes an idle connection or opens one, and waits for a round trip on it.
@@ -107,18 +102,7 @@ impl Application for Shop {
 
     async fn begin(&self) -> Box<dyn ApplicationTransaction> {
         let connection = self.0.connect().await;
-        Box::new(Transaction { inner: self.0.database.begin().await, _connection: connection })
-    }
-}
-
-#[async_trait]
-impl ApplicationTransaction for Transaction {
-    async fn execute(&mut self, statement: ReceiptStatement) -> Result<(), StoreError> {
-        self.inner.execute(statement).await
-    }
-
-    async fn commit(self: Box<Self>) -> Result<(), StoreError> {
-        self.inner.commit().await
+        Box::new(HoldingTransaction::new(self.0.database.begin().await, connection))
     }
 }
 
