@@ -11,7 +11,6 @@ use sqlx::{Pool, pool::PoolOptions};
 use uuid::Uuid;
 
 use crate::servers::{Membership, PATIENCE, Program, Supervisor, installed};
-use crate::sql::Seen;
 
 /// What is special to a kind of server.
 pub trait Hosted: sqlx::Database {
@@ -25,9 +24,6 @@ pub trait Hosted: sqlx::Database {
     const HOME: &str;
     const CREATE: &str;
     const DROP: &str;
-
-    /// Notes the text that `settings` selects, each time that a connection is used again.
-    fn watched(options: PoolOptions<Self>, settings: &str, seen: Seen) -> PoolOptions<Self>;
 
     /// `None` where one is missing. A durable server syncs each commit, as one in production does.
     fn program(is_durable: bool) -> Option<Program>;

@@ -3,12 +3,11 @@
 use std::{env, path::PathBuf, sync::OnceLock};
 
 use futures_util::future::BoxFuture;
-use sqlx::{AssertSqlSafe, Connection, Executor, MySql, MySqlConnection, Row, pool::PoolOptions};
+use sqlx::{AssertSqlSafe, Connection, Executor, MySql, MySqlConnection};
 
 use crate::{
     databases::{self, Hosted},
     servers::{Membership, Program, in_path},
-    sql::Seen,
 };
 
 pub type Server = databases::Server<MySql>;
@@ -58,18 +57,6 @@ impl Hosted for MySql {
     const HOME: &str = "";
     const CREATE: &str = "create database {}";
     const DROP: &str = "drop database if exists {}";
-
-    fn watched(options: PoolOptions<Self>, settings: &str, seen: Seen) -> PoolOptions<Self> {
-        let settings = settings.to_owned();
-        options.before_acquire(move |connection, _| {
-            let (settings, seen) = (settings.clone(), seen.clone());
-            Box::pin(async move {
-                let text = sqlx::raw_sql(AssertSqlSafe(settings)).fetch_one(connection).await?.try_get_unchecked(0)?;
-                seen.lock().unwrap().push(text);
-                Ok(true)
-            })
-        })
-    }
 
     fn program(is_durable: bool) -> Option<Program> {
         let [server, install] = programs()?;

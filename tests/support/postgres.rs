@@ -3,7 +3,7 @@
 use std::{process::Command, sync::OnceLock};
 
 use futures_util::future::BoxFuture;
-use sqlx::{AssertSqlSafe, Connection, Executor, PgConnection, Postgres, Row, pool::PoolOptions};
+use sqlx::{AssertSqlSafe, Connection, Executor, PgConnection, Postgres, Row};
 use tokio::sync::OnceCell;
 use uuid::Uuid;
 
@@ -12,7 +12,7 @@ use crate::{
     databases::{self, Hosted},
     postgres_program::{program, programs},
     servers::{Membership, Program, Supervisor, in_path, installed},
-    sql::{Seen, SqlPool},
+    sql::SqlPool,
 };
 
 pub type Server = databases::Server<Postgres>;
@@ -26,18 +26,6 @@ impl Hosted for Postgres {
     // Nobody can be connected to `template0`, so that any number of copies can be taken at once.
     const CREATE: &str = "create database {} owner shop template template0 strategy file_copy";
     const DROP: &str = "drop database if exists {} with (force)";
-
-    fn watched(options: PoolOptions<Self>, settings: &str, seen: Seen) -> PoolOptions<Self> {
-        let settings = settings.to_owned();
-        options.before_acquire(move |connection, _| {
-            let (settings, seen) = (settings.clone(), seen.clone());
-            Box::pin(async move {
-                let text = sqlx::raw_sql(AssertSqlSafe(settings)).fetch_one(connection).await?.try_get_unchecked(0)?;
-                seen.lock().unwrap().push(text);
-                Ok(true)
-            })
-        })
-    }
 
     fn program(_: bool) -> Option<Program> {
         program()
