@@ -8,7 +8,7 @@ use tower_idempotency::{Attempt, EncryptedStore, IdempotencyLayer, OnAbandoned, 
 
 use crate::cli::{
     commands::on_sqlite,
-    program::{Program, Ran, SCOPE, Service, has_all, outcomes},
+    program::{Program, Ran, SCOPE, Service, has_all, outcomes, settle_as_charged},
 };
 
 const VARIABLE: &str = "IDEMPOTENCY_ENCRYPTION_KEYS";
@@ -62,20 +62,7 @@ async fn keyed_records_are_listed_settled_shown_and_erased_with_the_keys_in_the_
     succeeds(&program, &pasted, &settle_step);
     assert_eq!(charge(&store, &rotated, "new").await.text(), "ch_1");
 
-    let settle = [
-        "settle",
-        "old",
-        "--scope",
-        SCOPE,
-        "--status",
-        "201",
-        "--body",
-        "charged",
-        "--retention",
-        "1d",
-        "--yes",
-        "--erase-steps",
-    ];
+    let settle = settle_as_charged("old");
     succeeds(&program, &pasted, &settle);
     assert_eq!(charge(&store, &rotated, "old").await.text(), "charged");
     // The response is encrypted with the first key of the list.
@@ -112,20 +99,7 @@ async fn a_malformed_variable_stops_only_the_commands_that_would_use_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_variable_of_another_service_writes_nothing_that_this_one_cannot_read() {
-    let settle = [
-        "settle",
-        "k",
-        "--scope",
-        SCOPE,
-        "--status",
-        "201",
-        "--body",
-        "charged",
-        "--retention",
-        "1d",
-        "--yes",
-        "--erase-steps",
-    ];
+    let settle = settle_as_charged("k");
     let (plain, store, _folder) = on_sqlite().await;
     assert_eq!(Service::start(store).await.charge("k").await.status, 504);
     let (encrypted, store, _folder) = on_sqlite().await;
@@ -142,24 +116,7 @@ async fn the_variable_does_not_encrypt_the_record_of_a_plain_job_on_the_same_tab
     let (program, store, folder) = on_sqlite().await;
     charge(&store, OLD, "open").await;
     charge(&store, OLD, "done").await;
-    succeeds(
-        &program,
-        OLD,
-        &[
-            "settle",
-            "done",
-            "--scope",
-            SCOPE,
-            "--status",
-            "201",
-            "--body",
-            "charged",
-            "--retention",
-            "1d",
-            "--yes",
-            "--erase-steps",
-        ],
-    );
+    succeeds(&program, OLD, &settle_as_charged("done"));
     let once = Once::new(store).recommended().store_timeout(PATIENCE);
     let pay = async |attempt: Attempt| attempt.step("pay", async |_| Err::<u32, _>("timeout")).await;
     once.key("payroll", "may").run(pay).await.unwrap_err();
@@ -203,24 +160,7 @@ async fn keys_are_read_with_quotes_line_breaks_and_byte_order_marks() {
     }
     let wrong_first = run(&program, &format!("{OLD}\n{NEW}"), &["resume", "k", "--scope", SCOPE, &attempt, "--yes"]);
     assert!(wrong_first.code == Some(2) && wrong_first.error.contains("first key"), "{wrong_first:?}");
-    succeeds(
-        &program,
-        NEW,
-        &[
-            "settle",
-            "k",
-            "--scope",
-            SCOPE,
-            "--status",
-            "201",
-            "--body",
-            "charged",
-            "--retention",
-            "1d",
-            "--yes",
-            "--erase-steps",
-        ],
-    );
+    succeeds(&program, NEW, &settle_as_charged("k"));
 
     let file = folder.path().join("key");
     let flag = format!("--encryption-key=2:{}", file.display());

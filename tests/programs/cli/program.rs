@@ -129,6 +129,12 @@ pub(crate) fn is_progress(line: &str) -> bool {
     line.starts_with("so far ")
 }
 
+/// Returns the arguments that settle a key in [`SCOPE`] with 201 and the body `charged`, and erase its steps.
+pub(crate) fn settle_as_charged(key: &str) -> Vec<&str> {
+    let response = ["--status", "201", "--body", "charged", "--retention", "1d"];
+    [&["settle", key, "--scope", SCOPE][..], &response, &["--yes", "--erase-steps"]].concat()
+}
+
 /// Returns a listed line with these fields added.
 pub(crate) fn finding(listed: &Value, added: &str) -> String {
     format!("{}, {added}}}\n", listed.to_string().strip_suffix('}').unwrap())

@@ -21,7 +21,7 @@ use tower_idempotency::{
 
 use crate::cli::{
     commands::on_sqlite,
-    program::{Program, SCOPE, Service, claimed, has_all, id},
+    program::{Program, SCOPE, Service, claimed, has_all, id, settle_as_charged},
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,20 +171,7 @@ async fn keys_are_settled_and_released_after_the_encryption_key_of_their_steps_i
     for key in ["paid", "unpaid"] {
         assert_eq!(Service::start(with(1)).await.charge(key).await.status, 504);
     }
-    let settle = [
-        "settle",
-        "paid",
-        "--scope",
-        SCOPE,
-        "--status",
-        "201",
-        "--body",
-        "charged",
-        "--retention",
-        "1d",
-        "--yes",
-        "--erase-steps",
-    ];
+    let settle = settle_as_charged("paid");
     program.refuses(&settle, 2, &["--encryption-key"]);
     for (number, key) in [(1, "a"), (2, "b")] {
         calls::completed(&with(number), key, calls::claimed(&store, key).await, "{}").await;
