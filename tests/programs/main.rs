@@ -32,6 +32,7 @@ mod cli {
 
 /// The examples, as a user runs them.
 mod examples {
+    mod process;
     mod program;
     #[cfg(unix)]
     mod project;

@@ -44,10 +44,14 @@ impl Running {
         }
     }
 
+    /// Waits for a line that starts with `prefix`, and returns the rest of it; `None` if the process ends first.
+    pub fn line_after(&self, prefix: &str) -> Option<String> {
+        std::iter::from_fn(|| self.next_line()).find_map(|line| line.strip_prefix(prefix).map(str::to_owned))
+    }
+
     /// Waits until the process listens, and returns where.
     pub fn url(&self) -> String {
-        let url = |line: String| line.strip_prefix("listening on ").map(str::to_owned);
-        std::iter::from_fn(|| self.next_line()).find_map(url).expect("the process starts")
+        self.line_after("listening on ").expect("the process starts")
     }
 
     /// Waits for the end of the process, and returns its exit code.

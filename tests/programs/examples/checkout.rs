@@ -8,10 +8,7 @@ mod reconciliation;
 mod rejections;
 mod upgrade;
 
-use std::{
-    process::Command,
-    sync::{Arc, Mutex},
-};
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
 use hmac::{Hmac, KeyInit, Mac};
@@ -27,6 +24,7 @@ use support::{
     sql::SqlPool,
 };
 
+use super::process::command;
 use crate::{cli::program::Program, ports::closed_port};
 
 /// Each row is a difference between the gateway's ledger and the shop's tables.
@@ -58,8 +56,7 @@ struct Shop {
 }
 
 fn start(database: &Database, gateway: Option<u16>) -> Running {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_postgres"));
-    command.arg("127.0.0.1:0").env("DATABASE_URL", database.url());
+    let mut command = command(env!("CARGO_BIN_EXE_postgres"), database);
     Running::start_quietly(command.envs(gateway.map(|port| ("GATEWAY_URL", format!("http://127.0.0.1:{port}")))))
 }
 
@@ -73,8 +70,7 @@ impl Shop {
     async fn open() -> Self {
         let database = Server::shared().database().await;
         let gateway = start(&database, None);
-        let line = |line: String| line.strip_prefix("gateway on ").map(str::to_owned);
-        let gateway_url = std::iter::from_fn(|| gateway.next_line()).find_map(line).unwrap();
+        let gateway_url = gateway.line_after("gateway on ").unwrap();
         gateway.url();
         let proxy = Proxy::before(gateway_url.strip_prefix("http://").unwrap().parse().unwrap()).await;
         let pool: Arc<dyn SqlPool> = Arc::new(database.pool(3).await);
@@ -429,8 +425,7 @@ async fn under_kill_9_lost_replies_and_mixed_events_each_order_is_paid_once_and_
     // The process that takes the events dies too, together with its gateway.
     shop.gateway.process.kill().unwrap();
     shop.gateway = start(&shop.database, None);
-    let line = |line: String| line.strip_prefix("gateway on http://")?.parse().ok();
-    shop.proxy.lead_to(std::iter::from_fn(|| shop.gateway.next_line()).find_map(line).unwrap());
+    shop.proxy.lead_to(shop.gateway.line_after("gateway on http://").unwrap().parse().unwrap());
     shop.recover().await;
     assert!(shop.assert_balanced().await >= (ROUNDS * AT_ONCE * 3 / 4) as i64);
 }

@@ -1,39 +1,33 @@
 //! Runs `examples/postgres` while the shop fails. `checkout.rs` covers the failures of a real gateway.
 
-use std::{process::Command, sync::Arc};
+use std::sync::Arc;
 
 use reqwest::Client;
 use support::{
     calls::until,
-    example::Running,
     postgres::{Database, Server},
     sql::SqlPool,
 };
 
-const EXAMPLE: &str = env!("CARGO_BIN_EXE_postgres");
+use super::process::{ExampleProcess, Reply, blocked_session, send};
 
 /// The example on a database with three orders.
 struct Shop {
-    running: Running,
-    url: String,
+    process: ExampleProcess,
     pool: Arc<dyn SqlPool>,
-    database: Database,
+    _database: Database,
 }
-
-/// The status of a response, whether it is a replay, and its body.
-type Reply = (u16, bool, String);
 
 impl Shop {
     async fn open() -> Self {
         let database = Server::shared().database().await;
         let pool: Arc<dyn SqlPool> = Arc::new(database.pool(2).await);
-        let running = start(&database);
-        let url = running.url();
+        let process = ExampleProcess::start(env!("CARGO_BIN_EXE_postgres"), &database);
         pool.run("insert into tokens values ('anna', 1, 'infinity')").await;
         pool.run("insert into orders values ('5', 2, 5), ('1999', 1, 1999), ('100001', 1, 100001)").await;
         // No event books in place of the handler.
         pool.run("alter table gateway.events alter due set default 'infinity'").await;
-        Self { url, running, pool, database }
+        Self { process, pool, _database: database }
     }
 
     /// Sends a payment, as a click with a new key in its header. It is always for the first round.
@@ -44,14 +38,9 @@ impl Shop {
             Ok(_) => format!(r#"{{"order": {padding}"{number}", "round": 0, "method": "{method}"}}"#),
             Err(_) => r#"{"order": "1999", "round": 0, "method": 10}"#.to_owned(),
         };
-        let request = Client::new().post(format!("{}/v1/charges", self.url)).bearer_auth(token).body(body);
+        let request = Client::new().post(format!("{}/v1/charges", self.process.url)).bearer_auth(token).body(body);
         let request = request.header("idempotency-key", uuid::Uuid::new_v4().to_string());
-        let sent = request.header("content-type", "application/json").send();
-        async {
-            let response = sent.await?;
-            let is_replay = response.headers().contains_key("idempotent-replayed");
-            Ok((response.status().as_u16(), is_replay, response.text().await?))
-        }
+        send(request.header("content-type", "application/json"))
     }
 
     /// Sends a payment, and repeats it after a 503, which a busy machine can cause.
@@ -59,55 +48,34 @@ impl Shop {
         until("a response", async || Some(self.send(token, body).await.unwrap()).filter(|reply| reply.0 != 503)).await
     }
 
-    /// Waits until the handler has charged, and waits for the locked table. Returns its session.
-    async fn blocked_session(&self) -> String {
-        let waiting = "select pid::text from pg_locks where relation = 'payments'::regclass and not granted
-            and database = (select oid from pg_database where datname = current_database())";
-        until("the handler waits", async || self.pool.column(waiting, 0).await.pop()).await
-    }
-
+    /// Kills the process after its handler has charged, while the handler waits for a locked table.
     async fn kill_before_booking(&mut self) {
         let lock = self.pool.hold("lock table payments in exclusive mode").await;
         let first = tokio::spawn(self.send("anna", "1999"));
-        self.blocked_session().await;
-        self.kill();
+        blocked_session(&*self.pool, "payments").await;
+        self.process.kill();
         assert!(first.await.unwrap().is_err());
         drop(lock);
     }
 
-    fn kill(&mut self) {
-        self.running.process.kill().unwrap();
-        while self.running.next_line().is_some() {}
-    }
-
-    fn restart(&mut self) {
-        self.kill();
-        self.running = start(&self.database);
-        self.url = self.running.url();
-    }
-
     /// Checks that the gateway was called once, and that its charge is the only booking and the response.
     async fn assert_paid_once(mut self, reply: &Reply) {
-        self.kill();
+        self.process.kill();
         let charges = self.pool.column("select id from gateway.intents", 0).await;
         assert_eq!((reply.0, &*reply.2, charges.len()), (201, r#"{"status":"paid"}"#, 1));
         assert_eq!(self.pool.column("select intent from payments natural join shipments", 0).await, charges);
     }
 }
 
-fn start(database: &Database) -> Running {
-    Running::start_quietly(Command::new(EXAMPLE).arg("127.0.0.1:0").env("DATABASE_URL", database.url()))
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_that_is_killed_between_its_charge_and_its_booking_is_finished_by_its_retry() {
     let mut shop = Shop::open().await;
     shop.kill_before_booking().await;
-    shop.restart();
+    shop.process.restart();
     // Saves waiting for the lease.
     shop.pool.run("update idempotency_keys set lease_until = now() + '300 ms'").await;
     let retry = shop.pay("anna", "1999").await;
-    shop.restart();
+    shop.process.restart();
     assert_eq!(shop.pay("anna", "1999").await, (201, true, retry.2.clone()));
     shop.assert_paid_once(&retry).await;
 }
@@ -118,7 +86,7 @@ async fn a_payment_that_nobody_retries_is_finished_at_its_first_price() {
     shop.kill_before_booking().await;
     shop.pool.run("update orders set cents = 1").await;
     shop.pool.run("update idempotency_keys set lease_until = now() - interval '6 min'").await;
-    shop.restart();
+    shop.process.restart();
     let is_done = "select count(*) from idempotency_keys where status = 'COMPLETED'";
     until("it is recovered", async || (shop.pool.number(is_done).await == 1).then_some(())).await;
     let late = shop.pay("anna", "1999").await;
@@ -143,7 +111,9 @@ async fn a_payment_whose_booking_fails_for_a_moment_is_finished_by_its_retry() {
         let shop = Shop::open().await;
         let lock = shop.pool.hold("lock table payments in exclusive mode").await;
         let first = tokio::spawn(shop.send("anna", "1999"));
-        shop.pool.run(&format!("select pg_{failure}_backend({})", shop.blocked_session().await)).await;
+        shop.pool
+            .run(&format!("select pg_{failure}_backend({})", blocked_session(&*shop.pool, "payments").await))
+            .await;
         assert!(matches!(first.await.unwrap(), Ok((500 | 503, false, _))));
         drop(lock);
         let retry = shop.pay("anna", "1999").await;
@@ -205,13 +175,13 @@ async fn the_example_finishes_a_payment_whose_client_has_left_before_it_stops() 
         let mut shop = Shop::open().await;
         let lock = shop.pool.hold("lock table payments in exclusive mode").await;
         let first = tokio::spawn(shop.send("anna", "1999"));
-        shop.blocked_session().await;
+        blocked_session(&*shop.pool, "payments").await;
         first.abort();
-        kill(Pid::from_raw(shop.running.process.id().cast_signed()), signal).unwrap();
-        let address = shop.url.strip_prefix("http://").unwrap();
+        kill(Pid::from_raw(shop.process.running.process.id().cast_signed()), signal).unwrap();
+        let address = shop.process.url.strip_prefix("http://").unwrap();
         until("it stops listening", async || tokio::net::TcpStream::connect(address).await.err()).await;
         drop(lock);
-        assert_eq!(tokio::task::block_in_place(|| shop.running.exit_code()), Some(0));
+        assert_eq!(tokio::task::block_in_place(|| shop.process.running.exit_code()), Some(0));
         assert_eq!(shop.pool.number("select count(*) from payments").await, 1);
     }
 }

@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use support::{
     calls::until,
-    example::Running,
     postgres::{self, Database},
     sql::SqlPool,
 };
 use tower::ServiceExt;
 use tower_idempotency::{Attempt, Fingerprint, Fingerprinter, IdempotencyLayer, PostgresStore};
 
+use super::process::{ExampleProcess, Reply, blocked_session, send};
 use crate::cli::program::{Program, finding};
 
 /// The body of the example's documented request.
@@ -27,43 +27,35 @@ const CLICK: &str = r#"{"id": "cart-1", "show": 7}"#;
 
 /// The example, with its tables in a schema of its own.
 pub(super) struct Tickets {
-    running: Running,
-    url: String,
+    pub(super) process: ExampleProcess,
     http: Client,
     pub(super) pool: Arc<dyn SqlPool>,
     database: Database,
 }
-
-/// The status of a response, whether it is a replay, and its body.
-type Reply = (u16, bool, String);
 
 impl Tickets {
     pub(super) async fn new() -> Self {
         let database = postgres::schema().await;
         let pool: Arc<dyn SqlPool> = Arc::new(database.pool(3).await);
         pool.run(include_str!("../../../examples/tickets/schema.sql")).await;
-        let running = start(&database);
-        Self { url: running.url(), running, http: Client::new(), pool, database }
+        let process = ExampleProcess::start(env!("CARGO_BIN_EXE_tickets"), &database);
+        Self { process, http: Client::new(), pool, database }
     }
 
-    pub(super) fn kill(&mut self) {
-        self.running.process.kill().unwrap();
-        self.running.process.wait().unwrap();
-    }
-
+    /// Restarts the process, and discards the client's connections to the old one.
     pub(super) fn restart(&mut self) {
-        self.kill();
-        self.running = start(&self.database);
-        (self.url, self.http) = (tokio::task::block_in_place(|| self.running.url()), Client::new());
+        self.process.restart();
+        self.http = Client::new();
     }
 
     pub(super) fn order_request(&self, token: &str, show: usize) -> RequestBuilder {
-        self.http.put(format!("{}/v1/shows/{show}/order", self.url)).bearer_auth(token)
+        self.http.put(format!("{}/v1/shows/{show}/order", self.process.url)).bearer_auth(token)
     }
 
     /// Each click has a new key in its header, which must not count.
     pub(super) fn click_request(&self, token: &str, body: &str) -> RequestBuilder {
-        let request = self.http.post(format!("{}/v1/tickets", self.url)).bearer_auth(token).body(body.to_owned());
+        let request =
+            self.http.post(format!("{}/v1/tickets", self.process.url)).bearer_auth(token).body(body.to_owned());
         request.header("idempotency-key", uuid::Uuid::new_v4().to_string()).header("content-type", "application/json")
     }
 
@@ -82,20 +74,11 @@ impl Tickets {
         self.click("anna", &json!({ "id": "cart-1", "round": round, "show": 7, "card": card }).to_string()).await
     }
 
-    /// Waits until the handler waits for a locked table, and returns its session.
-    async fn blocked_session(&self, table: &str) -> String {
-        let waiting = format!(
-            "select pid::text from pg_locks where relation = '{table}'::regclass and not granted
-            and database = (select oid from pg_database where datname = current_database())"
-        );
-        until("the handler waits", async || self.pool.column(&waiting, 0).await.pop()).await
-    }
-
     async fn kill_before_writing(&mut self, table: &str, body: &str) {
         let lock = self.pool.hold(&format!("lock table {table} in exclusive mode")).await;
         let first = tokio::spawn(send(self.click_request("anna", body)));
-        self.blocked_session(table).await;
-        self.kill();
+        blocked_session(&*self.pool, table).await;
+        self.process.kill();
         assert!(first.await.unwrap().is_err());
         drop(lock);
     }
@@ -117,17 +100,6 @@ impl Tickets {
         assert_eq!((reply.0, &reply.2), (201, &charge));
         assert_eq!(self.pool.column("select id from payments", 0).await, [charge]);
     }
-}
-
-fn start(database: &Database) -> Running {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_tickets"));
-    Running::start_quietly(command.arg("127.0.0.1:0").env("DATABASE_URL", database.url()))
-}
-
-async fn send(request: RequestBuilder) -> reqwest::Result<Reply> {
-    let response = request.send().await?;
-    let is_replay = response.headers().contains_key("idempotent-replayed");
-    Ok((response.status().as_u16(), is_replay, response.text().await?))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -333,7 +305,9 @@ async fn a_ticket_whose_booking_fails_for_a_moment_is_finished_by_its_retry() {
         let shop = Tickets::new().await;
         let lock = shop.pool.hold("lock table payments in exclusive mode").await;
         let first = tokio::spawn(send(shop.click_request("anna", CLICK)));
-        shop.pool.run(&format!("select pg_{failure}_backend({})", shop.blocked_session("payments").await)).await;
+        shop.pool
+            .run(&format!("select pg_{failure}_backend({})", blocked_session(&*shop.pool, "payments").await))
+            .await;
         assert!(matches!(first.await.unwrap(), Ok((500 | 503, false, _))));
         drop(lock);
         let retry = shop.click("anna", CLICK).await;
@@ -384,10 +358,10 @@ async fn at_sigterm_the_shop_finishes_a_payment_whose_client_has_left() {
         reply = shop.click("anna", CLICK) => panic!("{reply:?}"),
         () = until("the booking is blocked", async || (shop.pool.number(waiting).await > 0).then_some(())) => {}
     }
-    assert!(Command::new("kill").arg(shop.running.process.id().to_string()).status().unwrap().success());
-    let address = shop.url.strip_prefix("http://").unwrap();
+    assert!(Command::new("kill").arg(shop.process.running.process.id().to_string()).status().unwrap().success());
+    let address = shop.process.url.strip_prefix("http://").unwrap();
     until("it stops listening", async || tokio::net::TcpStream::connect(address).await.err()).await;
     drop(lock);
-    assert_eq!(tokio::task::block_in_place(|| shop.running.exit_code()), Some(0));
+    assert_eq!(tokio::task::block_in_place(|| shop.process.running.exit_code()), Some(0));
     assert_eq!(shop.pool.number("select count(*) from idempotency_keys where status = 'COMPLETED'").await, 1);
 }

@@ -4,7 +4,6 @@
 
 use std::{
     collections::BTreeSet,
-    process::Command,
     sync::{Arc, Mutex},
 };
 
@@ -26,6 +25,7 @@ use support::{
 use tokio::{net::TcpListener, task::block_in_place};
 
 use super::{Card, Kind, Ledger, Shop, go_shopping};
+use crate::examples::process::command;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn generated_shoppers_with_challenges_pay_no_order_twice_and_can_pay_each_open_order() {
@@ -99,12 +99,10 @@ impl Shop for Checkout {
     }
 
     fn start(&mut self) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_postgres"));
-        command.arg("127.0.0.1:0").env("DATABASE_URL", self.database.url());
+        let mut command = command(env!("CARGO_BIN_EXE_postgres"), &self.database);
         block_in_place(|| {
             let gateway = Running::start_quietly(&mut command);
-            let url = |line: String| line.strip_prefix("gateway on ").map(str::to_owned);
-            *self.relay.gateway_url.lock().unwrap() = std::iter::from_fn(|| gateway.next_line()).find_map(url).unwrap();
+            *self.relay.gateway_url.lock().unwrap() = gateway.line_after("gateway on ").unwrap();
             let shop = Running::start_quietly(command.env("GATEWAY_URL", &self.relay_url));
             self.url = shop.url();
             self.processes = vec![shop, gateway];

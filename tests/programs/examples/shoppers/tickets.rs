@@ -30,7 +30,7 @@ impl Shop for Tickets {
     }
 
     fn kill(&mut self) {
-        Self::kill(self);
+        self.process.kill();
     }
 
     fn start(&mut self) {
