@@ -28,7 +28,7 @@ use tower_idempotency::{IdempotencyLayer, MemoryStore, Store, store::State};
 use crate::{alone, held};
 
 /// A shop that counts its charges; the slow ones wait until they are let go.
-struct Shop {
+struct GatedShop {
     server: Server,
     store: Arc<MemoryStore>,
     layer: Layer,
@@ -37,7 +37,7 @@ struct Shop {
 
 type Layer = IdempotencyLayer<Arc<MemoryStore>>;
 
-impl Shop {
+impl GatedShop {
     async fn open(store: MemoryStore, configured: impl FnOnce(Layer) -> Layer) -> Self {
         Self::with(store, configured, |app| app).await
     }
@@ -104,7 +104,7 @@ impl Shop {
 async fn bodies_that_never_end_hold_up_nobody_take_little_and_leave_nothing() {
     const SLOW: usize = 500;
     alone();
-    let shop = Shop::open(MemoryStore::new(), |layer| layer).await;
+    let shop = GatedShop::open(MemoryStore::new(), |layer| layer).await;
     let http = Http::new(Version::Http1);
     shop.quick(&http, "first").await;
     let before = held();
@@ -139,7 +139,7 @@ async fn bodies_that_never_end_hold_up_nobody_take_little_and_leave_nothing() {
 async fn a_timeout_outside_of_the_layer_ends_a_body_that_is_too_slow_and_nothing_is_claimed() {
     alone();
     let limited = TimeoutLayer::with_status_code(StatusCode::REQUEST_TIMEOUT, Duration::from_millis(100));
-    let shop = Shop::with(MemoryStore::new(), |layer| layer, |app| app.layer(limited)).await;
+    let shop = GatedShop::with(MemoryStore::new(), |layer| layer, |app| app.layer(limited)).await;
     let head =
         b"POST /slow HTTP/1.1\r\nhost: a\r\nidempotency-key: k\r\nconnection: close\r\ncontent-length: 10\r\n\r\n{";
     let mut stream = shop.raw(head).await;
@@ -153,7 +153,7 @@ async fn a_timeout_outside_of_the_layer_ends_a_body_that_is_too_slow_and_nothing
 async fn thousands_of_open_requests_are_bounded_and_each_gets_a_response() {
     const OPEN: usize = 2000;
     alone();
-    let shop = Shop::open(MemoryStore::new(), |layer| layer).await;
+    let shop = GatedShop::open(MemoryStore::new(), |layer| layer).await;
     let answers = shop.open_at_once((0..OPEN).map(|number| format!("k-{number}")).collect(), OPEN).await;
     assert!(answers.iter().all(|answer| answer.status == StatusCode::CREATED));
     assert_eq!((shop.counts(), shop.layer.drain(PATIENCE).await), ((OPEN, OPEN), 0));
@@ -162,7 +162,7 @@ async fn thousands_of_open_requests_are_bounded_and_each_gets_a_response() {
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_requests_with_one_key_are_one_run() {
     alone();
-    let shop = Shop::open(MemoryStore::new(), |layer| layer.wait(PATIENCE).max_waiters(2000)).await;
+    let shop = GatedShop::open(MemoryStore::new(), |layer| layer.wait(PATIENCE).max_waiters(2000)).await;
     let answers = shop.open_at_once(vec!["k".to_owned(); 2000], 1).await;
     assert!(answers.iter().all(|answer| (answer.status, answer.text()) == (StatusCode::CREATED, "2")));
     assert_eq!(answers.iter().filter(|answer| !answer.is_replay()).count(), 1);
@@ -174,7 +174,7 @@ async fn uploads_of_a_gibibyte_are_refused_at_the_limit_and_never_held() {
     const UPLOADS: usize = 8;
     const LIMIT: usize = 256 * 1024;
     alone();
-    let shop = Shop::open(MemoryStore::new(), |layer| layer.request_limit(LIMIT)).await;
+    let shop = GatedShop::open(MemoryStore::new(), |layer| layer.request_limit(LIMIT)).await;
     let before = held();
     let most = Arc::<AtomicUsize>::default();
     let watching = tokio::spawn({
@@ -220,7 +220,7 @@ async fn uploads_of_a_gibibyte_are_refused_at_the_limit_and_never_held() {
 async fn a_flood_of_keys_on_a_full_store_is_refused_and_what_is_there_stays() {
     const ROOM: usize = 500;
     alone();
-    let shop = Shop::open(MemoryStore::new().max_records(ROOM), |layer| layer).await;
+    let shop = GatedShop::open(MemoryStore::new().max_records(ROOM), |layer| layer).await;
     let http = Http::new(Version::Http1);
     let flood = async |from: usize| {
         let mut taken = Vec::new();
@@ -253,7 +253,7 @@ async fn a_flood_of_keys_on_a_full_store_is_refused_and_what_is_there_stays() {
 async fn streams_that_are_opened_and_reset_by_the_thousand_run_each_key_once_and_leave_nothing() {
     const STREAMS: usize = 3000;
     alone();
-    let shop = Shop::open(MemoryStore::new(), |layer| layer).await;
+    let shop = GatedShop::open(MemoryStore::new(), |layer| layer).await;
     shop.charges.let_go(10 * STREAMS);
     shop.quick(&Http::new(Version::Http2), "first").await;
     let before = held();

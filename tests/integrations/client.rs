@@ -351,7 +351,7 @@ async fn pass(mut client: TcpStream, server: SocketAddr, plan: Option<(bool, u64
 }
 
 /// A shop behind a network that breaks.
-struct Shop {
+struct BadNetworkShop {
     network: SocketAddr,
     broken: Arc<AtomicUsize>,
     ledger: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
@@ -360,7 +360,7 @@ struct Shop {
 
 const CHARGES: usize = 200;
 
-impl Shop {
+impl BadNetworkShop {
     async fn open() -> Self {
         let ledger = Arc::<Mutex<BTreeMap<String, Vec<String>>>>::default();
         let charged = Arc::clone(&ledger);
@@ -420,12 +420,12 @@ impl Shop {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn through_a_network_that_breaks_each_charge_is_made_once_and_no_error_reaches_the_caller() {
-    let shop = Shop::open().await;
+    let shop = BadNetworkShop::open().await;
     let http = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
     let http = ServiceBuilder::new().map_request(|request: Request<Bytes>| request.map(Full::new)).service(http);
     shop.assert_charged_once(&shop.charge_all(http).await).await;
 
-    let shop = Shop::open().await;
+    let shop = BadNetworkShop::open().await;
     let reqwest = ServiceBuilder::new()
         .map_request(|request: Request<Bytes>| reqwest::Request::try_from(request).unwrap())
         .map_response(Response::<reqwest::Body>::from)

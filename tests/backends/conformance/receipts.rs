@@ -12,7 +12,7 @@ use tower_idempotency::{
 };
 
 /// An application with a table of its own. `begin` begins its transactions.
-struct Shop<DB: Database> {
+struct SqlApplication<DB: Database> {
     store: Arc<dyn Store>,
     pool: Pool<DB>,
     begin: String,
@@ -21,7 +21,7 @@ struct Shop<DB: Database> {
 struct Booking<DB: Database>(sqlx::Transaction<'static, DB>);
 
 #[async_trait]
-impl<DB: Database> Application for Shop<DB>
+impl<DB: Database> Application for SqlApplication<DB>
 where
     Booking<DB>: ApplicationTransaction,
     for<'c> &'c mut DB::Connection: Executor<'c, Database = DB>,
@@ -54,23 +54,23 @@ where
     }
 }
 
-async fn count<DB: Database>(shop: &Shop<DB>, id: &RecordId) -> usize
+async fn count<DB: Database>(application: &SqlApplication<DB>, id: &RecordId) -> usize
 where
     Pool<DB>: SqlPool,
 {
     let (scope, key) = (id.scope().as_str(), id.key().as_str());
     let select =
         format!("select 'r' from idempotency_keys_receipts where scope = '{scope}' and idempotency_key = '{key}'");
-    shop.pool.column(&select, 0).await.len()
+    application.pool.column(&select, 0).await.len()
 }
 
-macro_rules! shop {
+macro_rules! application {
     ($new:expr, $pool:expr, $begin:expr) => {{
         let pool = $pool;
         let store = $new(pool.clone());
         store.migrate_receipts().await.unwrap();
         sqlx::raw_sql("create table orders (name text)").execute(&pool).await.unwrap();
-        Shop { store: Arc::new(store), pool, begin: $begin.to_owned() }
+        SqlApplication { store: Arc::new(store), pool, begin: $begin.to_owned() }
     }};
 }
 
@@ -80,22 +80,22 @@ macro_rules! on_server {
         mod $server {
             use super::*;
 
-            async fn shop(level: &str) -> Shop<sqlx::$database> {
+            async fn application(level: &str) -> SqlApplication<sqlx::$database> {
                 let pool = $place.await.pool(3).await;
                 let patient = |pool| tower_idempotency::$store::new(pool).statement_time(support::sockets::PATIENCE);
-                shop!(patient, pool, format!($begin, level))
+                application!(patient, pool, format!($begin, level))
             }
 
-            tower_idempotency::receipt_tests!(shop("repeatable read").await, count);
+            tower_idempotency::receipt_tests!(application("repeatable read").await, count);
 
             #[tokio::test(flavor = "multi_thread")]
             async fn the_fence_holds_at_read_committed() {
-                race(&shop("read committed").await).await;
+                race(&application("read committed").await).await;
             }
 
             #[tokio::test(flavor = "multi_thread")]
             async fn the_fence_holds_at_serializable() {
-                race(&shop("serializable").await).await;
+                race(&application("serializable").await).await;
             }
         }
     };
@@ -117,13 +117,13 @@ mod sqlite {
     use super::*;
     use support::sqlite::{Folder, patient};
 
-    tower_idempotency::receipt_tests!(shop!(patient, Folder::new().into_pool().await, "begin immediate"), count);
+    tower_idempotency::receipt_tests!(application!(patient, Folder::new().into_pool().await, "begin immediate"), count);
 }
 
-async fn race(shop: &dyn Application) {
-    testing::of_two_transactions_with_one_name_exactly_one_commits(shop).await;
-    testing::a_renewal_neither_fails_a_transaction_nor_changes_a_receipt(shop).await;
-    testing::no_receipt_commits_after_a_takeover(shop).await;
-    testing::no_receipt_commits_after_a_release(shop).await;
-    testing::no_receipt_commits_after_a_new_token(shop).await;
+async fn race(application: &dyn Application) {
+    testing::of_two_transactions_with_one_name_exactly_one_commits(application).await;
+    testing::a_renewal_neither_fails_a_transaction_nor_changes_a_receipt(application).await;
+    testing::no_receipt_commits_after_a_takeover(application).await;
+    testing::no_receipt_commits_after_a_release(application).await;
+    testing::no_receipt_commits_after_a_new_token(application).await;
 }

@@ -28,7 +28,8 @@ struct SingleWriter {
     lock: Arc<Mutex<Duration>>,
 }
 
-struct Shop(Hooked<SingleWriter>);
+/// An application whose transactions hold the lock of its store.
+struct SingleWriterApplication(Hooked<SingleWriter>);
 
 struct Held {
     total: OwnedMutexGuard<Duration>,
@@ -77,7 +78,7 @@ impl Hooks for SingleWriter {
 }
 
 #[async_trait]
-impl Application for Shop {
+impl Application for SingleWriterApplication {
     fn store(&self) -> &dyn Store {
         &self.0
     }
@@ -93,10 +94,10 @@ impl Application for Shop {
 #[tokio::test(start_paused = true)]
 async fn parallel_cases_keep_no_call_waiting_until_its_lock_timeout() {
     for stagger in [0, 10, 50, 200].map(Duration::from_millis) {
-        let shop = Shop(Hooked(SingleWriter { bank: Bank::new(None), lock: Arc::default() }));
+        let application = SingleWriterApplication(Hooked(SingleWriter { bank: Bank::new(None), lock: Arc::default() }));
         join_all(FLAWS.iter().zip(0..).map(async |((_, case, _), position)| {
             sleep(stagger * position).await;
-            case(&shop).await;
+            case(&application).await;
         }))
         .await;
     }
@@ -107,8 +108,8 @@ async fn parallel_cases_keep_no_call_waiting_until_its_lock_timeout() {
 #[tokio::test(start_paused = true)]
 async fn the_pauses_of_all_cases_together_fit_into_one_lock_timeout() {
     let lock = Arc::default();
-    let shop = Shop(Hooked(SingleWriter { bank: Bank::new(None), lock: Arc::clone(&lock) }));
-    join_all(FLAWS.iter().map(|(_, case, _)| case(&shop))).await;
+    let application = SingleWriterApplication(Hooked(SingleWriter { bank: Bank::new(None), lock: Arc::clone(&lock) }));
+    join_all(FLAWS.iter().map(|(_, case, _)| case(&application))).await;
     let paused = *lock.lock().await;
     assert!(paused <= 11 * Duration::from_millis(300), "{paused:?}");
 }

@@ -32,7 +32,8 @@ struct Pooled {
 /// Returns to its pool when it is dropped.
 struct Connection(Arc<AtomicUsize>);
 
-struct Shop(Hooked<Pooled>);
+/// An application whose transactions take their connections from the pool of its store.
+struct PooledApplication(Hooked<Pooled>);
 
 impl Pooled {
     /// Takes an idle connection or opens one, and waits for a round trip on it.
@@ -88,14 +89,14 @@ impl Hooks for Pooled {
     }
 }
 
-impl Shop {
+impl PooledApplication {
     fn new(flaw: Option<&'static str>, login: Duration) -> Self {
         Self(Hooked(Pooled { database: Overriding::new(flaw), idle: Arc::new(AtomicUsize::new(1)), login }))
     }
 }
 
 #[async_trait]
-impl Application for Shop {
+impl Application for PooledApplication {
     fn store(&self) -> &dyn Store {
         &self.0
     }
@@ -114,7 +115,7 @@ fn logins() -> [Duration; 4] {
 async fn a_correct_store_passes_every_case() {
     for login in logins() {
         for (_, case, _) in FLAWS {
-            case(&Shop::new(None, login)).await;
+            case(&PooledApplication::new(None, login)).await;
         }
     }
 }
@@ -125,7 +126,7 @@ async fn every_flaw_is_noticed() {
     for login in logins() {
         for (name, case, flaws) in FLAWS {
             for flaw in *flaws {
-                if passes(async move { case(&Shop::new(Some(flaw), login)).await }).await {
+                if passes(async move { case(&PooledApplication::new(Some(flaw), login)).await }).await {
                     unnoticed.push((login, name, flaw));
                 }
             }

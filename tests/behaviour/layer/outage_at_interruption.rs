@@ -13,7 +13,7 @@ use tower_idempotency::{
     store::{RecordId, StoreError},
 };
 
-use crate::engine::harness::{RESUMABLE, Shop};
+use crate::engine::harness::{RESUMABLE, Scenario};
 
 const SECOND: Duration = Duration::from_secs(1);
 const LEASE: Duration = Duration::from_secs(180);
@@ -267,7 +267,7 @@ async fn a_process_that_was_paused_beyond_its_lease_does_not_end_that_lease_agai
 #[tokio::test(start_paused = true)]
 async fn a_lease_that_was_renewed_after_a_callback_or_before_a_commit_is_ended_until_its_new_expiry() {
     for has_callback in [true, false] {
-        let store = Arc::new(Faulty::new(Shop::new(RESUMABLE).database));
+        let store = Arc::new(Faulty::new(Scenario::new(RESUMABLE).database));
         let once = Once::new(Arc::clone(&store)).recommended().lease(LEASE);
         if has_callback {
             fail(&once, "k").await;

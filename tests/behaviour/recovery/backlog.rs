@@ -13,7 +13,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const LIMIT: usize = 40;
 
 /// A gateway that is down at first, and never accepts a key that begins with `bad`.
-struct Gateway {
+struct RateLimitedGateway {
     start: Instant,
     outage: Duration,
     latency: Duration,
@@ -28,7 +28,7 @@ struct Seen {
     paid: usize,
 }
 
-impl Gateway {
+impl RateLimitedGateway {
     fn new(outage: Duration, latency: Duration) -> Arc<Self> {
         Arc::new(Self { start: Instant::now(), outage, latency, seen: Mutex::default() })
     }
@@ -70,7 +70,7 @@ async fn fail(once: &Once, key: String) {
 
 /// Returns the minutes from the end of the outage until all orders are paid, up to 180.
 async fn drain(orders: usize, outage: Duration, latency: Duration, instances: usize) -> u32 {
-    let (gateway, store) = (Gateway::new(outage, latency), Arc::new(MemoryStore::new()));
+    let (gateway, store) = (RateLimitedGateway::new(outage, latency), Arc::new(MemoryStore::new()));
     let instances = Vec::from_iter((0..instances).map(|_| gateway.instance(&store)));
     for order in 0..orders {
         fail(&instances[order % instances.len()], order.to_string()).await;
@@ -107,7 +107,7 @@ async fn a_backlog_of_1500_orders_drains_within_90_minutes() {
 
 #[tokio::test(start_paused = true)]
 async fn failing_recoveries_slow_down_and_spread_out_within_their_backoff() {
-    let gateway = Gateway::new(DAY, Duration::ZERO);
+    let gateway = RateLimitedGateway::new(DAY, Duration::ZERO);
     let once = gateway.instance(&Arc::default());
     for order in 0..100 {
         fail(&once, order.to_string()).await;
@@ -125,7 +125,7 @@ async fn failing_recoveries_slow_down_and_spread_out_within_their_backoff() {
 
 #[tokio::test(start_paused = true)]
 async fn recoveries_that_always_fail_do_not_delay_a_healthy_one() {
-    let gateway = Gateway::new(Duration::ZERO, Duration::ZERO);
+    let gateway = RateLimitedGateway::new(Duration::ZERO, Duration::ZERO);
     let once = gateway.instance(&Arc::default());
     for order in 0..200 {
         fail(&once, format!("bad-{order}")).await;

@@ -6,42 +6,42 @@ use crate::engine::harness::*;
 
 /// A gateway that is down for its first calls, and counts those that arrive.
 #[derive(Clone, Default)]
-struct Gateway {
+struct FlakyGateway {
     down_for: usize,
     calls: Runs,
     charges: Runs,
 }
 
-impl Gateway {
+impl FlakyGateway {
     fn down_for(calls: usize) -> Self {
         Self { down_for: calls, ..Self::default() }
     }
 }
 
-async fn buy(State(gateway): State<Gateway>, attempt: Attempt) -> Reply {
+async fn buy(State(gateway): State<FlakyGateway>, attempt: Attempt) -> Reply {
     let code = attempt.decide("order", async || Ok(201)).await?;
     fulfil(attempt, gateway, code).await
 }
 
 /// The error of its charge looks like a final refusal.
-async fn fulfil(attempt: Attempt, gateway: Gateway, code: u16) -> Reply {
+async fn fulfil(attempt: Attempt, gateway: FlakyGateway, code: u16) -> Reply {
     let is_up = || gateway.calls.count() > gateway.down_for;
     let charge = async |_| is_up().then(|| gateway.charges.count()).ok_or(StatusCode::PAYMENT_REQUIRED);
     attempt.step("charge", charge).await.and(Ok(status(code)))
 }
 
-fn recovering<S: Store>(layer: IdempotencyLayer<S>, gateway: &Gateway) -> IdempotencyLayer<S> {
+fn recovering<S: Store>(layer: IdempotencyLayer<S>, gateway: &FlakyGateway) -> IdempotencyLayer<S> {
     let gateway = gateway.clone();
     layer.recover_from("order", |attempt, code| fulfil(attempt, gateway, code))
 }
 
-fn shop(layer: IdempotencyLayer<impl Store>, gateway: &Gateway) -> Router {
+fn shop(layer: IdempotencyLayer<impl Store>, gateway: &FlakyGateway) -> Router {
     Router::new().route("/", post(buy)).route_layer(layer).with_state(gateway.clone())
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_function_gets_the_decision_and_a_late_retry_gets_its_response() {
-    let gateway = Gateway::down_for(1);
+    let gateway = FlakyGateway::down_for(1);
     let layer = recovering(in_memory(), &gateway);
     let app = shop(layer.clone(), &gateway);
     assert_eq!(request(&app, "/", Some("k")).await, 503);
@@ -53,7 +53,7 @@ async fn the_function_gets_the_decision_and_a_late_retry_gets_its_response() {
 #[tokio::test(start_paused = true)]
 async fn an_error_that_the_function_passes_on_is_never_stored() {
     for set_up in [IdempotencyLayer::recommended, IdempotencyLayer::resumable] {
-        let gateway = Gateway::down_for(2);
+        let gateway = FlakyGateway::down_for(2);
         let layer = recovering(set_up(IdempotencyLayer::new(MemoryStore::new())), &gateway);
         let layer = layer.scope(|_| Some("tenant".into()));
         let interrupted = async |attempt: Attempt| {
@@ -68,7 +68,7 @@ async fn an_error_that_the_function_passes_on_is_never_stored() {
 
 #[tokio::test(start_paused = true)]
 async fn requests_without_a_key_are_reported_and_never_charged() {
-    let ((log, _guard), gateway) = (Log::start(), Gateway::down_for(3));
+    let ((log, _guard), gateway) = (Log::start(), FlakyGateway::down_for(3));
     let app = shop(recovering(in_memory().guard_keyless(), &gateway), &gateway);
     for expected in [503, 503, 503, 201] {
         assert_eq!(request(&app, "/", None).await, expected);
@@ -103,7 +103,7 @@ async fn each_kind_of_request_on_a_layer_has_its_own_function() {
 
 #[tokio::test(start_paused = true)]
 async fn a_retry_that_fails_before_its_decision_leaves_the_record_to_the_function() {
-    let gateway = Gateway::down_for(1);
+    let gateway = FlakyGateway::down_for(1);
     let layer = recovering(in_memory(), &gateway);
     assert_eq!(request(&shop(layer.clone(), &gateway), "/", Some("k")).await, 503);
     assert_eq!(
@@ -116,7 +116,7 @@ async fn a_retry_that_fails_before_its_decision_leaves_the_record_to_the_functio
 
 #[tokio::test(start_paused = true)]
 async fn once_recovers_its_own_work_and_not_that_of_a_layer() {
-    let (store, gateway) = (Arc::new(MemoryStore::new()), Gateway::down_for(3));
+    let (store, gateway) = (Arc::new(MemoryStore::new()), FlakyGateway::down_for(3));
     let finish = async |attempt, gateway, code| fulfil(attempt, gateway, code).await.map(|status| status.as_u16());
     let own = gateway.clone();
     let once =
@@ -142,7 +142,7 @@ async fn a_wrong_name_or_type_of_the_decision_is_logged_by_the_first_request() {
             attempt.decide(name, async || Ok(value.parse::<serde_json::Value>().unwrap())).await?;
             step(&attempt, "charge", &Runs::default()).await.and(CREATED)
         };
-        assert_eq!(send(&recovering(in_memory(), &Gateway::default()), handler).await, [201]);
+        assert_eq!(send(&recovering(in_memory(), &FlakyGateway::default()), handler).await, [201]);
         assert_eq!(log.events("decision_missing", &["WARN"]).len(), warnings);
     }
 }

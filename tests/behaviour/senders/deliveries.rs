@@ -15,7 +15,7 @@ fn in_header() -> KeySource {
 }
 
 /// Delivers an event that has to run, and a duplicate that must not. Returns its key.
-async fn book(shop: &Shop, lines: &[Line<'_>], body: &str) -> String {
+async fn book(shop: &EchoShop, lines: &[Line<'_>], body: &str) -> String {
     let first = shop.post(lines, body).await;
     assert!(first.status == 201 && !first.is_replay(), "{body}: {first:?}");
     assert!(shop.post(lines, body).await.is_replay(), "{body}");
@@ -26,8 +26,9 @@ async fn book(shop: &Shop, lines: &[Line<'_>], body: &str) -> String {
 async fn a_verified_handshake_without_an_id_reaches_the_handler() {
     for source in [KeySource::json("/id"), KeySource::json_fields(["/id", "/time"]), in_header()] {
         let layer = webhook(source);
-        let (plain, guarded) = (Shop::open(layer.clone()).await, Shop::open(layer.clone().guard_keyless()).await);
-        let strict = Shop::open(layer.require_key()).await;
+        let (plain, guarded) =
+            (EchoShop::open(layer.clone()).await, EchoShop::open(layer.clone().guard_keyless()).await);
+        let strict = EchoShop::open(layer.require_key()).await;
         for (run, body) in (1..).zip([r#"{"challenge":"c"}"#, r#"{"id":""}"#, "", ""]) {
             assert_eq!(plain.post(&[FORGED], body).await.problem(), "bad-signature");
             assert_eq!(json(&plain.post(&[], body).await), serde_json::json!({ "run": run, "body": body }));
@@ -40,7 +41,7 @@ async fn a_verified_handshake_without_an_id_reaches_the_handler() {
 
 #[tokio::test]
 async fn an_id_may_have_any_parts_and_each_names_its_own_event() {
-    let shop = Shop::open(webhook(KeySource::json_fields(["/id", "/part"]))).await;
+    let shop = EchoShop::open(webhook(KeySource::json_fields(["/id", "/part"]))).await;
     let long = ["a", "b"].map(|end| format!(r#""{}{end}""#, "x".repeat(2000)));
     for part in [r#""é""#, r#""è""#, r#""""#, r#"" ""#, r#""\t""#, "true", "false", "1.5", "1.6", &long[0], &long[1]]
     {
@@ -66,17 +67,17 @@ async fn an_id_keeps_its_stored_form_in_every_source() {
             (KeySource::form("id"), format!("id={id}")),
             (in_header(), String::new()),
         ] {
-            assert_eq!(book(&Shop::open(webhook(source)).await, &[("webhook-id", id)], &body).await, key);
+            assert_eq!(book(&EchoShop::open(webhook(source)).await, &[("webhook-id", id)], &body).await, key);
         }
     }
     let long = "x".repeat(300);
-    let shop = Shop::open(webhook(in_header()).key_syntax(KeySyntax::new().max_length(300))).await;
+    let shop = EchoShop::open(webhook(in_header()).key_syntax(KeySyntax::new().max_length(300))).await;
     assert_eq!(book(&shop, &[("webhook-id", &long)], "").await, long);
 }
 
 #[tokio::test]
 async fn a_batch_is_refused_and_never_acknowledged_for_its_first_event() {
-    let shop = Shop::open(webhook(KeySource::json("/statuses/0/id"))).await;
+    let shop = EchoShop::open(webhook(KeySource::json("/statuses/0/id"))).await;
     assert_eq!(book(&shop, &[], r#"{"statuses":[{"id":"a"}]}"#).await, "a");
     let batch = shop.post(&[], r#"{"statuses":[{"id":"a"},{"id":"b"}]}"#).await;
     assert!(batch.status == 400 && batch.detail().contains(&KeyError::Batch.to_string()), "{batch:?}");
@@ -84,16 +85,16 @@ async fn a_batch_is_refused_and_never_acknowledged_for_its_first_event() {
 
 #[tokio::test]
 async fn a_delivery_that_axum_accepts_is_not_too_large() {
-    let (shop, id) = (Shop::open(webhook(in_header())).await, [("webhook-id", "1")]);
+    let (shop, id) = (EchoShop::open(webhook(in_header())).await, [("webhook-id", "1")]);
     assert_eq!(shop.post(&id, &" ".repeat(2 << 20)).await.status, 201);
-    let own = Shop::open(layer().request_limit(10).webhook("webhook/chat", in_header(), |_, _| true)).await;
+    let own = EchoShop::open(layer().request_limit(10).webhook("webhook/chat", in_header(), |_, _| true)).await;
     assert_eq!(own.post(&id, "eleven bytes").await.problem(), "body-too-large");
 }
 
 #[tokio::test]
 async fn one_route_books_an_event_once_for_each_tenant() {
     let teams = per_team(webhook(in_header()), "webhook/github", "/");
-    let shop = Shop::with(|routes| {
+    let shop = EchoShop::with(|routes| {
         let routes = routes.route_layer(teams);
         routes.clone().nest("/red", routes.clone()).nest("/blue", routes)
     })
@@ -112,7 +113,7 @@ async fn one_route_books_an_event_once_for_each_tenant() {
 async fn a_team_at_the_end_of_the_path_keeps_its_stored_scope_and_a_wrong_prefix_runs_nothing() {
     let layer = webhook(in_header());
     let deliver = async |layer| {
-        let shop = Shop::with(|routes| Router::new().nest("/v1", routes.route_layer(layer))).await;
+        let shop = EchoShop::with(|routes| Router::new().nest("/v1", routes.route_layer(layer))).await;
         (shop.send("POST", "/v1/hooks/m%C3%BCller", &[("webhook-id", "1")], "").await, shop.runs.total())
     };
     assert_eq!(deliver(layer.clone().scope(|_| Some("webhook/github/m%C3%BCller".into()))).await.1, 1);
@@ -124,7 +125,7 @@ async fn a_team_at_the_end_of_the_path_keeps_its_stored_scope_and_a_wrong_prefix
 
 #[tokio::test]
 async fn an_id_with_an_empty_field_drops_no_other_event() {
-    let shop = Shop::open(webhook(KeySource::json_fields(["/type", "/id"]))).await;
+    let shop = EchoShop::open(webhook(KeySource::json_fields(["/type", "/id"]))).await;
     let event = |amount: u32| format!(r#"{{"type":"paid","id":"","amount":{amount}}}"#);
     book(&shop, &[], &event(1)).await;
     assert_eq!(shop.post(&[], &event(2)).await.problem(), "key-reused");

@@ -23,7 +23,7 @@ async fn a_put_or_delete_is_deduplicated_only_with_methods() {
     let all = [Method::POST, Method::PATCH, Method::PUT, Method::DELETE];
     let form = || layer().strict_form("key").scope(caller);
     for (layer, runs) in [(form(), 4), (form().methods(all), 2)] {
-        let shop = Shop::open(layer).await;
+        let shop = EchoShop::open(layer).await;
         for method in ["PUT", "PUT", "DELETE", "DELETE"] {
             assert_eq!(shop.send(method, "/items/1", &[], &format!("key={method}")).await.status, 201);
         }
@@ -42,7 +42,7 @@ async fn a_script_can_read_the_name_of_a_rejection() {
             // To use your own design, also replace the page's body here.
         })
         .scope(caller);
-    let shop = Shop::open(layer).await;
+    let shop = EchoShop::open(layer).await;
     assert_eq!(shop.send("DELETE", "/items/1", &[], "key=k").await.status, 201);
     for (path, body, name) in [("/items/2", "key=k", "key-reused"), ("/items/2?key=new", "", "key-missing")] {
         assert_eq!(shop.send("DELETE", path, &[], body).await.headers["form-error"], name);

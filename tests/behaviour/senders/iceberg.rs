@@ -13,7 +13,7 @@ fn code(response: &Answer) -> u16 {
 #[tokio::test]
 async fn a_commit_that_may_have_succeeded_never_gets_409() {
     for status in ["200", "502"] {
-        let shop = Shop::open(iceberg(layer().response_limit(1))).await;
+        let shop = EchoShop::open(iceberg(layer().response_limit(1))).await;
         let first = tokio::spawn(shop.post(&[UUID, HOLD, ("x-status", status)], ""));
         shop.runs.reach(1).await;
         let early = shop.post(&[UUID], "").await;
@@ -28,7 +28,7 @@ async fn a_commit_that_may_have_succeeded_never_gets_409() {
 async fn an_interrupted_commit_is_not_applied_again_because_it_would_conflict_with_itself() {
     for first in [HOLD, ("x-status", "502"), ("x-status", "503")] {
         let limit = if first == HOLD { Duration::from_millis(500) } else { Duration::from_secs(600) };
-        let shop = Shop::open(iceberg(layer().run_timeout(limit))).await;
+        let shop = EchoShop::open(iceberg(layer().run_timeout(limit))).await;
         assert!(shop.post(&[UUID, first], "").await.status.is_server_error());
         assert_eq!(code(&shop.post(&[UUID, ("x-status", "409")], "").await), 500);
     }
@@ -36,7 +36,7 @@ async fn an_interrupted_commit_is_not_applied_again_because_it_would_conflict_wi
 
 #[tokio::test]
 async fn a_conflict_of_the_catalog_is_replayed() {
-    let shop = Shop::open(iceberg(layer())).await;
+    let shop = EchoShop::open(iceberg(layer())).await;
     for status in ["409", "200"] {
         assert_eq!(shop.send("DELETE", "/tables/a", &[UUID, ("x-status", status)], "").await.status, 409);
     }
@@ -46,7 +46,7 @@ async fn a_conflict_of_the_catalog_is_replayed() {
 
 #[tokio::test]
 async fn the_recipe_keeps_guarding_the_other_routes_of_its_layer() {
-    let shop = Shop::open(iceberg(layer().scope(caller).methods([http::Method::PUT, http::Method::PATCH]))).await;
+    let shop = EchoShop::open(iceberg(layer().scope(caller).methods([http::Method::PUT, http::Method::PATCH]))).await;
     for method in ["PUT", "PUT", "PATCH", "PATCH"] {
         assert_eq!(shop.send(method, "/roles/1", &[UUID, ("x-caller", method)], "").await.status, 201);
     }

@@ -12,7 +12,7 @@ async fn a_key_in_the_body_runs_once() {
         ("/idempotency_key", r#"{"amount":1e400, "idempotency_key" : "a, \u0062:"}"#, "a, b:"),
         ("/a~1~01/1/id", r#" {"a/~1":[{"id":1},{"id":18446744073709551617}]}"#, "18446744073709551617"),
     ] {
-        let shop = Shop::open(layer().key_source(KeySource::json(pointer))).await;
+        let shop = EchoShop::open(layer().key_source(KeySource::json(pointer))).await;
         let first = json(&shop.post(&[], body).await);
         assert_eq!([&first["key"], &first["body"]], [key, body]);
         assert!(shop.post(&[KEY], body).await.is_replay());
@@ -23,7 +23,7 @@ async fn a_key_in_the_body_runs_once() {
 
 #[tokio::test]
 async fn different_fields_never_give_the_same_key() {
-    let shop = Shop::open(layer().key_source(KeySource::json_fields(["/0", "/1"]))).await;
+    let shop = EchoShop::open(layer().key_source(KeySource::json_fields(["/0", "/1"]))).await;
     for (body, key) in [(r#"["a:b","c"]"#, "a%3Ab:c"), (r#"["a","b:c"]"#, "a:b%3Ac"), (r#"["a%3Ab","c"]"#, "a%253Ab:c")]
     {
         assert_eq!(json(&shop.post(&[], body).await)["key"], key);
@@ -33,7 +33,7 @@ async fn different_fields_never_give_the_same_key() {
 #[tokio::test]
 async fn a_bad_body_gets_400_with_the_cause_and_leaves_no_record() {
     let store = fresh_store();
-    let shop = Shop::open(layer_on(&store).key_source(KeySource::json_fields(["/type", "/data/id"]))).await;
+    let shop = EchoShop::open(layer_on(&store).key_source(KeySource::json_fields(["/type", "/data/id"]))).await;
     let with = |id: &str| format!(r#"{{"type":"paid","data":{{"id":{id}}}}}"#);
     for (body, cause) in [
         (" ".to_owned(), KeyError::NotJson),
@@ -63,7 +63,7 @@ async fn a_bad_body_gets_400_with_the_cause_and_leaves_no_record() {
 #[tokio::test]
 async fn a_body_without_a_key_passes_through_unless_one_is_required() {
     let layer = layer().key_source(KeySource::json("/request_id"));
-    let (optional, required) = (Shop::open(layer.clone()).await, Shop::open(layer.require_key()).await);
+    let (optional, required) = (EchoShop::open(layer.clone()).await, EchoShop::open(layer.require_key()).await);
     for (run, body) in [(1, "{}"), (2, "{}"), (3, r#"{"request_id":null}"#), (4, "")] {
         assert_eq!(json(&optional.post(&[], body).await), serde_json::json!({ "run": run, "body": body }));
         let refused = required.post(&[KEY], body).await;
@@ -74,7 +74,7 @@ async fn a_body_without_a_key_passes_through_unless_one_is_required() {
 
 #[tokio::test]
 async fn a_key_is_found_under_each_of_its_spellings() {
-    let shop = Shop::open(layer().key_source(KeySource::json_any(["/request_id", "/requestId"]))).await;
+    let shop = EchoShop::open(layer().key_source(KeySource::json_any(["/request_id", "/requestId"]))).await;
     for (body, key) in [
         (r#"{"request_id":"a"}"#, "a"),
         (r#"{"requestId":"b"}"#, "b"),
@@ -98,7 +98,7 @@ async fn a_key_is_found_in_a_form_of_either_encoding() {
     let part =
         |name: &str, content: &str| format!("--B\r\ncontent-Disposition: form-data; {name}\r\n\r\n{content}\r\n");
     let file = part(r#"name="photo"; filename="Müller; name=key""#, &part("name=key", "no").replace("--B", "--C"));
-    let shop = Shop::open(layer().key_source(KeySource::form("key")).require_key()).await;
+    let shop = EchoShop::open(layer().key_source(KeySource::form("key")).require_key()).await;
     for (kind, body, expected) in [
         (FORM, "monkey=no&k%65y=a+%62&note=key%3Dno".to_owned(), Ok("a b")),
         (FORM, "key=c&key=c".to_owned(), Ok("c")),
@@ -132,7 +132,7 @@ async fn a_function_can_normalize_a_key_and_refuse_with_its_own_status() {
         [Some(id), Some(_)] => IdempotencyKey::new(&id.to_lowercase()).map(Some).map_err(Rejection::KeyMalformed),
         _ => Err(Rejection::KeyMissing),
     });
-    let shop = Shop::open(layer().key_source(source).key_syntax(KeySyntax::new().uuid_only())).await;
+    let shop = EchoShop::open(layer().key_source(source).key_syntax(KeySyntax::new().uuid_only())).await;
     let (id, sent) = ("8e03978e-40d5-43e8-bc93-6894a57f9324", (SENT, "Thu, 01 Jan 2026 00:00:00 GMT"));
     let old = shop.post(&[(ID, id), (SENT, OLD)], "").await;
     assert!(old.problem() == "refused" && old.status == 412 && json(&old)["detail"] == "Too old.", "{old:?}");
@@ -169,7 +169,7 @@ async fn openapi_names_a_header_only_if_it_carries_the_key() {
 async fn a_retry_that_repeats_its_key_is_told_that_the_first_attempt_may_have_taken_effect() {
     let in_header = layer().key_source(KeySource::header(KEY.0.parse().unwrap()));
     for (layer, retry) in [(layer(), &[KEY, KEY][..]), (layer(), &[(KEY.0, "k, k")]), (in_header, &[KEY, KEY])] {
-        let shop = Shop::open(layer).await;
+        let shop = EchoShop::open(layer).await;
         assert_eq!(shop.post(&[KEY], "").await.status, 201);
         let rejected = shop.post(retry, "").await;
         assert_eq!(rejected.problem(), "key-malformed");

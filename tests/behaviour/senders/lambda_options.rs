@@ -7,9 +7,9 @@ use super::{lambda::lambda_layer, *};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-async fn function(store: &Fresh, options: fn(IdempotencyLayer<Fresh>) -> IdempotencyLayer<Fresh>) -> Shop {
+async fn function(store: &Fresh, options: fn(IdempotencyLayer<Fresh>) -> IdempotencyLayer<Fresh>) -> EchoShop {
     let options = |layer| options(layer).scope(caller).store_timeout(TIMEOUT / 10);
-    Shop::with(|routes| routes.route_layer(lambda_layer(store.clone(), TIMEOUT, options))).await
+    EchoShop::with(|routes| routes.route_layer(lambda_layer(store.clone(), TIMEOUT, options))).await
 }
 
 #[tokio::test]
@@ -25,7 +25,7 @@ async fn a_header_of_the_users_fingerprint_is_compared_on_lambda() {
 #[tokio::test]
 async fn without_a_fingerprint_of_the_user_the_keys_of_the_earlier_recipe_still_match() {
     let store = fresh_store();
-    let earlier = Shop::open(layer_on(&store).scope(caller).fingerprint(Fingerprinter::new())).await;
+    let earlier = EchoShop::open(layer_on(&store).scope(caller).fingerprint(Fingerprinter::new())).await;
     earlier.send("POST", "/pay?a=1&b=2", &[KEY], "").await;
     assert!(function(&store, |layer| layer).await.send("POST", "/pay?b=2&a=1", &[KEY], "").await.is_replay());
 }

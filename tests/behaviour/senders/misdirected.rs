@@ -23,7 +23,7 @@ async fn a_421_releases_its_key_in_every_mode_and_preset() {
         ("form", |layer| layer.form("key").key_source(in_header()).scope(caller)),
     ];
     for (name, options) in configurations {
-        let shop = Shop::open(options(layer())).await;
+        let shop = EchoShop::open(options(layer())).await;
         assert_eq!(shop.post(&[KEY, JSON, ("x-status", "421")], "{}").await.status, 421, "{name}");
         let retry = shop.post(&[KEY, JSON], "{}").await;
         assert_eq!((retry.status.as_u16(), json(&retry)["attempt"].as_u64()), (201, Some(1)), "{name}");

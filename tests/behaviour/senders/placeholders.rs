@@ -28,14 +28,14 @@ fn webhook(id: KeySource) -> IdempotencyLayer<Fresh> {
 #[tokio::test]
 async fn a_placeholder_in_a_header_is_rejected_as_malformed() {
     let store = fresh_store();
-    let shop = Shop::open(layer_on(&store)).await;
-    let lenient = Shop::open(layer_on(&store).profile(Profile::Stripe)).await;
+    let shop = EchoShop::open(layer_on(&store)).await;
+    let lenient = EchoShop::open(layer_on(&store).profile(Profile::Stripe)).await;
     for key in placeholders() {
         assert_rejected(shop.post(&[(KEY.0, &format!("\"{key}\""))], "").await, &key);
         assert_rejected(lenient.post(&[(KEY.0, &key)], "").await, &key);
         assert_eq!(shop.post(&[("x-idempotency-key", &key)], "").await.problem(), "key-malformed");
     }
-    let uuids = Shop::open(layer_on(&store).key_syntax(KeySyntax::new().uuid_only())).await;
+    let uuids = EchoShop::open(layer_on(&store).key_syntax(KeySyntax::new().uuid_only())).await;
     assert_rejected(uuids.post(&[(KEY.0, NIL)], "").await, NIL);
     assert_eq!(store.len().await, 0);
 }
@@ -54,7 +54,7 @@ async fn a_placeholder_from_any_other_source_is_rejected_as_malformed() {
         (KeySource::header("x-id".parse().unwrap()), ""),
         (whole_body, "@"),
     ] {
-        let shop = Shop::open(layer().key_source(source)).await;
+        let shop = EchoShop::open(layer().key_source(source)).await;
         for key in placeholders() {
             assert_rejected(shop.post(&[("x-id", &key)], &body.replace('@', &key)).await, &key);
         }
@@ -64,17 +64,17 @@ async fn a_placeholder_from_any_other_source_is_rejected_as_malformed() {
 
 #[tokio::test]
 async fn the_presets_for_grpc_and_forms_reject_a_placeholder() {
-    let grpc = Shop::open(layer().grpc()).await;
+    let grpc = EchoShop::open(layer().grpc()).await;
     let rejected = grpc.post(&[(KEY.0, "<nil>"), (JSON.0, "application/grpc")], "").await;
     assert_eq!(rejected.headers["idempotency-rejection"], "key-malformed");
-    let form = Shop::open(layer().scope(caller).form("key")).await;
+    let form = EchoShop::open(layer().scope(caller).form("key")).await;
     assert_eq!(form.post(&[], "key=undefined").await.status, 400);
     assert_eq!((grpc.runs.total(), form.runs.total()), (0, 0));
 }
 
 #[tokio::test]
 async fn a_key_that_only_resembles_a_placeholder_is_accepted() {
-    let shop = Shop::open(layer()).await;
+    let shop = EchoShop::open(layer()).await;
     for key in
         ["0", "0000", "null-17", "nullable", "order:none", "nina", "(7)", "[objects]", &format!("{}1", &NIL[..35])]
     {
@@ -90,7 +90,7 @@ async fn each_event_whose_id_is_a_placeholder_runs_once() {
         (KeySource::form("id"), "id=null&cents=@"),
         (KeySource::header("webhook-id".parse().unwrap()), "@"),
     ] {
-        let shop = Shop::open(webhook(source)).await;
+        let shop = EchoShop::open(webhook(source)).await;
         for (cents, is_replay) in [("5", false), ("6", false), ("5", true), ("6", true)] {
             let response = shop.post(&[("webhook-id", NIL)], &body.replace('@', cents)).await;
             assert_eq!((response.status.as_u16(), response.is_replay()), (201, is_replay), "{body}");
@@ -100,7 +100,7 @@ async fn each_event_whose_id_is_a_placeholder_runs_once() {
 
 #[tokio::test]
 async fn a_second_event_with_a_placeholder_in_a_field_of_its_id_is_not_acknowledged() {
-    let shop = Shop::open(webhook(KeySource::json_fields(["/type", "/id"]))).await;
+    let shop = EchoShop::open(webhook(KeySource::json_fields(["/type", "/id"]))).await;
     // The second type is not valid in a key, so its key is a digest.
     for kind in ["paid", "payé"] {
         let event = |cents| format!(r#"{{"type":"{kind}","id":"undefined","cents":{cents}}}"#);

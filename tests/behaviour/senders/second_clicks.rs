@@ -40,8 +40,8 @@ async fn each_preset_has_its_rules_on_every_store() {
     let store = Arc::new(Faulty::new(fresh_store()));
     for (name, changed_values) in [("form", 201), ("strict_form", 400)] {
         // The duplicates reach another instance, which knows the first submission only from the store.
-        let owner = Shop::open(preset(store.clone(), name)).await;
-        let other = Shop::open(preset(store.clone(), name)).await;
+        let owner = EchoShop::open(preset(store.clone(), name)).await;
+        let other = EchoShop::open(preset(store.clone(), name)).await;
         let seconds = [
             ("POST", "/save", 1, 201),
             ("POST", "/save", 2, changed_values),

@@ -12,7 +12,7 @@ use super::*;
 async fn the_layer_reports_each_state_of_a_key_and_changes_nothing() {
     let outcome = |head: &http::response::Parts| if head.status == 502 { Outcome::Interrupted } else { Outcome::Done };
     let layer = layer().outcome(outcome).scope(caller).response_limit(200);
-    let shop = Shop::open(layer.clone()).await;
+    let shop = EchoShop::open(layer.clone()).await;
     let status = async |key| layer.status(&id(key)).await.unwrap();
     assert!(matches!(status("k").await, KeyStatus::Unknown));
     let first = tokio::spawn(shop.post(&[KEY, HOLD, ("x-status", "502")], ""));

@@ -45,9 +45,10 @@ async fn slow_work_gets_202_and_only_its_caller_can_fetch_the_response() {
         head.extensions.insert(caller(&head).unwrap());
         Request::from_parts(head, body)
     });
-    let shop =
-        Shop::with(|routes| with_status(routes, layer().scope(caller), Duration::from_millis(20)).layer(authenticate))
-            .await;
+    let shop = EchoShop::with(|routes| {
+        with_status(routes, layer().scope(caller), Duration::from_millis(20)).layer(authenticate)
+    })
+    .await;
     let accepted = shop.post(&[KEY, HOLD], "").await;
     assert_eq!(accepted.status, 202);
     let ask =

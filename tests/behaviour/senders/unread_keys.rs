@@ -7,7 +7,7 @@ use super::*;
 
 const FORM: &str = "application/x-www-form-urlencoded";
 
-async fn send_bytes(shop: &Shop, lines: &[Line<'_>], body: &[u8]) -> Answer {
+async fn send_bytes(shop: &EchoShop, lines: &[Line<'_>], body: &[u8]) -> Answer {
     let request = Request::post(shop.server.uri("/pay"));
     let request = lines.iter().fold(request, |request, (name, value)| request.header(*name, *value));
     Http::each()[0].send(request.body(body.to_vec().into()).unwrap()).await.unwrap()
@@ -17,7 +17,7 @@ async fn send_bytes(shop: &Shop, lines: &[Line<'_>], body: &[u8]) -> Answer {
 async fn assert_is_read(source: KeySource, kind: &str, body: &[u8]) {
     for layer in [layer().key_source(source.clone()), layer().webhook("hook", source, |_, _| true)] {
         let key = async |attempt: Option<Attempt>| attempt.map_or(String::new(), |run| run.key().as_str().to_owned());
-        let shop = Shop::with(|_| Router::new().fallback(key).layer(layer)).await;
+        let shop = EchoShop::with(|_| Router::new().fallback(key).layer(layer)).await;
         for is_replay in [false, true] {
             let response = send_bytes(&shop, &[(JSON.0, kind)], body).await;
             assert_eq!((response.text(), response.is_replay()), ("k1", is_replay), "{kind}: {}", body.escape_ascii());
@@ -63,8 +63,8 @@ async fn json_with_a_byte_order_mark_or_in_latin_1_has_its_key() {
 #[tokio::test]
 async fn a_form_that_cannot_be_read_is_refused_for_that_cause() {
     const PARTS: Line<'_> = (JSON.0, "multipart/form-data; boundary=B");
-    let plain = Shop::open(layer().key_source(KeySource::form("key"))).await;
-    let form = Shop::open(layer().form("key").scope(caller)).await;
+    let plain = EchoShop::open(layer().key_source(KeySource::form("key"))).await;
+    let form = EchoShop::open(layer().form("key").scope(caller)).await;
     let bad_key = form.post(&[(JSON.0, FORM)], "key=%C3%A9").await;
     assert!(bad_key.text().contains("key-malformed"), "{bad_key:?}");
     for (lines, body) in [
@@ -89,9 +89,9 @@ async fn spaces_around_a_key_in_a_body_stay_and_are_logged_unless_it_is_a_uuid()
     const UUID: &str = "8e03978e-40d5-43e8-bc93-6894a57f9324";
     let (log, _guard) = Log::start();
     let layer = layer().key_source(KeySource::json("/id"));
-    let uuids = Shop::open(layer.clone().key_syntax(KeySyntax::new().uuid_only())).await;
+    let uuids = EchoShop::open(layer.clone().key_syntax(KeySyntax::new().uuid_only())).await;
     assert_eq!(json(&uuids.post(&[], &format!(r#"{{"id":" {UUID} "}}"#)).await)["key"], UUID);
-    let shop = Shop::open(layer).await;
+    let shop = EchoShop::open(layer).await;
     for (key, warnings) in [("k 1", 0), (" k1", 1), ("k1 ", 1)] {
         assert_eq!(json(&shop.post(&[], &format!(r#"{{"id":"{key}"}}"#)).await)["key"], key);
         assert_eq!(log.events("key_has_spaces", &["WARN"]).len(), warnings);
@@ -103,7 +103,7 @@ async fn spaces_around_a_key_in_a_body_stay_and_are_logged_unless_it_is_a_uuid()
 #[tokio::test]
 async fn a_key_with_a_method_that_is_not_guarded_is_logged_once_for_each_method() {
     let (log, _guard) = Log::start();
-    let shop = Shop::open(layer().recommended().scope(caller).require_key()).await;
+    let shop = EchoShop::open(layer().recommended().scope(caller).require_key()).await;
     let warnings = |method| log.events("method_unguarded", &["WARN", "`methods`", method]).len();
     shop.send("DELETE", "/pay", &[], "").await;
     shop.send("GET", "/pay", &[KEY], "").await;
@@ -132,7 +132,7 @@ async fn a_key_in_a_header_that_is_not_read_is_logged_once() {
         (layer().webhook("hook", KeySource::header("webhook-id".parse().unwrap()), |_, _| true), KEY.0, 0),
     ] {
         let (log, _guard) = Log::start();
-        let shop = Shop::open(layer).await;
+        let shop = EchoShop::open(layer).await;
         for _ in 0..2 {
             shop.post(&[(name, "hunter2")], "").await;
         }
@@ -145,14 +145,14 @@ async fn a_key_in_a_header_that_is_not_read_is_logged_once() {
 async fn with_guard_keyless_a_key_in_an_unread_header_is_not_logged_as_missing() {
     let (log, _guard) = Log::start();
     let layer = layer().recommended().scope(caller).guard_keyless().key_headers(["x-request-id".parse().unwrap()]);
-    assert_eq!(Shop::open(layer).await.post(&[KEY], "").await.status, 201);
+    assert_eq!(EchoShop::open(layer).await.post(&[KEY], "").await.status, 201);
     assert_eq!(["key_header_unread", "key_missing"].map(|code| log.events(code, &[]).len()), [1, 0]);
 }
 
 #[tokio::test]
 async fn a_header_that_an_outer_layer_has_read_is_not_logged_as_unread() {
     let (log, _guard) = Log::start();
-    let shop = Shop::with(|routes| routes.layer(layer().key_source(KeySource::json("/id"))).layer(layer())).await;
+    let shop = EchoShop::with(|routes| routes.layer(layer().key_source(KeySource::json("/id"))).layer(layer())).await;
     assert_eq!(json(&shop.post(&[KEY], "{}").await)["key"], KEY.1);
     assert_eq!(log.events("key_header_unread", &[]).len(), 0);
 }
@@ -160,14 +160,14 @@ async fn a_header_that_an_outer_layer_has_read_is_not_logged_as_unread() {
 #[tokio::test]
 async fn spaces_in_a_quoted_key_in_a_header_are_not_logged() {
     let (log, _guard) = Log::start();
-    assert_eq!(json(&Shop::open(layer()).await.post(&[(KEY.0, "\" k1 \"")], "").await)["key"], " k1 ");
+    assert_eq!(json(&EchoShop::open(layer()).await.post(&[(KEY.0, "\" k1 \"")], "").await)["key"], " k1 ");
     assert_eq!(log.events("key_has_spaces", &[]).len(), 0);
 }
 
 #[tokio::test]
 async fn a_grpc_health_check_is_not_logged_for_its_missing_key() {
     let (log, _guard) = Log::start();
-    let shop = Shop::open(layer().recommended().scope(caller).grpc()).await;
+    let shop = EchoShop::open(layer().recommended().scope(caller).grpc()).await;
     for (path, expected) in [("/grpc.health.v1.Health/Check", 0), ("/shop.Shop/Pay", 1)] {
         assert_eq!(shop.send("POST", path, &[], "").await.status, 201);
         assert_eq!(log.events("key_missing", &[]).len(), expected, "{path}");

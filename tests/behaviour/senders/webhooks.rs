@@ -23,7 +23,7 @@ fn assert_is_repeated(refusal: &Answer, name: &str) {
 
 #[tokio::test]
 async fn an_event_that_waits_for_an_operator_is_delivered_again() {
-    let shop = Shop::open(webhook(layer()).on_abandoned(OnAbandoned::Refuse)).await;
+    let shop = EchoShop::open(webhook(layer()).on_abandoned(OnAbandoned::Refuse)).await;
     shop.post(&[ID, SIGNED, ("x-status", "500")], "").await;
     assert_is_repeated(&shop.post(&[ID, SIGNED], "").await, "outcome-unknown");
 }
@@ -42,12 +42,15 @@ async fn an_event_that_is_half_done_is_delivered_again_whatever_its_handler_resp
 #[tokio::test]
 async fn a_signature_that_cannot_be_checked_is_logged_and_delivered_again() {
     let (log, _guard) = Log::start();
-    let shop =
-        Shop::open(layer().webhook_async("tenant", KeySource::header(ID.0.parse().unwrap()), async |head, body| {
+    let shop = EchoShop::open(layer().webhook_async(
+        "tenant",
+        KeySource::header(ID.0.parse().unwrap()),
+        async |head, body| {
             tokio::task::yield_now().await;
             if head.headers.contains_key("x-down") { Err("no certificate".into()) } else { Ok(body == "signed") }
-        }))
-        .await;
+        },
+    ))
+    .await;
     for _ in 0..2 {
         assert_is_repeated(&shop.post(&[ID, ("x-down", "")], "signed").await, "refused");
     }
@@ -61,13 +64,13 @@ async fn a_signature_that_cannot_be_checked_is_logged_and_delivered_again() {
 #[tokio::test]
 async fn a_delivery_that_broke_off_is_delivered_again() {
     let broken = Body::from_stream(futures_util::stream::iter([Err::<Vec<u8>, _>("reset")]));
-    let response = Shop::open(webhook(layer())).await.app.oneshot(Request::post("/pay").body(broken).unwrap());
+    let response = EchoShop::open(webhook(layer())).await.app.oneshot(Request::post("/pay").body(broken).unwrap());
     assert_eq!(response.await.unwrap().status(), 503);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_webhook_is_remembered_for_35_days() {
-    let shop = Shop::open(webhook(IdempotencyLayer::new(MemoryStore::new()))).await;
+    let shop = EchoShop::open(webhook(IdempotencyLayer::new(MemoryStore::new()))).await;
     for (hours, runs) in [(0, 1), (35 * 24 - 1, 1), (2, 2)] {
         assert_eq!(shop.runs_after(hours, [ID, SIGNED]).await, runs);
     }
@@ -75,7 +78,7 @@ async fn a_webhook_is_remembered_for_35_days() {
 
 #[tokio::test]
 async fn a_failed_event_runs_again_with_a_new_body_until_it_gets_2xx() {
-    let shop = Shop::open(webhook(layer())).await;
+    let shop = EchoShop::open(webhook(layer())).await;
     for (attempt, status) in (1..).zip(["500", "404", "302", "503", "200"]) {
         assert_eq!(json(&shop.post(&[ID, SIGNED, ("x-status", status)], status).await)["attempt"], attempt);
     }
@@ -90,7 +93,7 @@ async fn an_unsigned_delivery_neither_uses_up_an_id_nor_reads_its_response() {
         .into_iter()
         .enumerate()
     {
-        let shop = Shop::open(layer).await;
+        let shop = EchoShop::open(layer).await;
         for (method, lines) in [("POST", &[ID][..]), ("POST", &[]), ("PUT", &[ID])] {
             assert_eq!(shop.send(method, "/pay", lines, "").await.problem(), "bad-signature");
         }
@@ -101,7 +104,7 @@ async fn an_unsigned_delivery_neither_uses_up_an_id_nor_reads_its_response() {
 
 #[tokio::test]
 async fn a_duplicate_gets_2xx_only_after_the_event_is_done_even_without_a_stored_response() {
-    let shop = Shop::open(webhook(layer().response_limit(1).wait(Duration::from_millis(1)))).await;
+    let shop = EchoShop::open(webhook(layer().response_limit(1).wait(Duration::from_millis(1)))).await;
     let first = tokio::spawn(shop.post(&[ID, SIGNED, HOLD], ""));
     shop.runs.reach(1).await;
     assert_is_repeated(&shop.post(&[ID, SIGNED], "").await, "in-flight");
@@ -113,7 +116,7 @@ async fn a_duplicate_gets_2xx_only_after_the_event_is_done_even_without_a_stored
 
 #[tokio::test(start_paused = true)]
 async fn a_duplicate_waits_for_a_running_event() {
-    let shop = Shop::open(webhook(IdempotencyLayer::new(MemoryStore::new()))).await;
+    let shop = EchoShop::open(webhook(IdempotencyLayer::new(MemoryStore::new()))).await;
     let held = Request::post("/pay").header(ID.0, ID.1).header(SIGNED.0, "").header(HOLD.0, "");
     tokio::spawn(shop.app.clone().oneshot(held.body(String::new()).unwrap()));
     shop.runs.reach(1).await;
@@ -127,9 +130,9 @@ async fn a_duplicate_waits_for_a_running_event() {
 #[tokio::test]
 async fn events_that_were_booked_without_the_preset_stay_booked() {
     let layer = layer().scope(caller);
-    Shop::open(layer.clone()).await.post(&[KEY], "first").await;
+    EchoShop::open(layer.clone()).await.post(&[KEY], "first").await;
     Once::from(layer.clone()).key("tenant", ID.1).run(async |_| Ok::<_, ()>(())).await.unwrap();
-    let shop = Shop::open(webhook(layer)).await;
+    let shop = EchoShop::open(webhook(layer)).await;
     for id in [KEY.1, ID.1] {
         assert!(shop.post(&[(ID.0, id), SIGNED], "second").await.is_replay());
     }
@@ -143,7 +146,7 @@ async fn a_webhook_by_get_runs_only_for_a_signed_get_if_head_has_its_own_handler
         let route = axum::routing::get(async move || counter.count().to_string());
         let route = if has_head_handler { route.head(async || ()) } else { route };
         let layer = webhook(layer()).methods([http::Method::GET, http::Method::POST]);
-        let shop = Shop::with(|_| Router::new().route("/", route).route_layer(layer)).await;
+        let shop = EchoShop::with(|_| Router::new().route("/", route).route_layer(layer)).await;
         for lines in [&[ID][..], &[ID, SIGNED]] {
             assert_eq!(shop.send("HEAD", "/", lines, "").await.status, 200);
         }

@@ -117,8 +117,9 @@ driver!(sqlx::MySqlPool: sqlx::MySqlConnection);
 #[cfg(feature = "sqlite")]
 driver!(sqlx::SqlitePool: sqlx::SqliteConnection);
 
+/// A database with a table `writes`, a store, and a resumable layer, for tests of `Attempt::commit`.
 #[derive(Clone)]
-pub(super) struct Shop {
+pub(super) struct CommitShop {
     /// It has one connection, so each transaction meets what the one before has left behind.
     pub(super) pool: Arc<dyn Driver>,
     /// A pool of other programs.
@@ -127,7 +128,7 @@ pub(super) struct Shop {
     _database: Arc<dyn Any + Send + Sync>,
 }
 
-impl Shop {
+impl CommitShop {
     pub(super) async fn each() -> impl Iterator<Item = Self> {
         let shops = Self::without_receipts().await;
         for shop in &shops {

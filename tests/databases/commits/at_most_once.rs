@@ -6,11 +6,11 @@ use http::StatusCode;
 use support::sockets::{PATIENCE, Runs};
 use tower_idempotency::{Attempt, IdempotencyLayer, StepError};
 
-use super::app::{Do, Shop, send};
+use super::app::{CommitShop, Do, send};
 
 #[tokio::test]
 async fn a_commit_is_refused_before_its_closure_runs_and_no_retry_runs_the_handler() {
-    for shop in Shop::each().await {
+    for shop in CommitShop::each().await {
         let plain = IdempotencyLayer::new(Arc::clone(&shop.store)).scope(|_| Some("tenant".into()));
         let plain = plain.store_timeout(PATIENCE).without_search();
         for (name, layer) in [("plain", plain.clone()), ("recommended", plain.recommended())] {

@@ -10,14 +10,14 @@ use support::{
 };
 use tower_idempotency::{Attempt, EncryptedStore, EncryptionKeys, Once, Ran, Receipt, StepError};
 
-use super::app::{Do::*, Shop, call, fail, layer, respond, send};
+use super::app::{CommitShop, Do::*, call, fail, layer, respond, send};
 
 const FAILED: StatusCode = StatusCode::INTERNAL_SERVER_ERROR;
 
 #[tokio::test]
 async fn ok_commits_once_whatever_the_response_is() {
-    for shop in Shop::each().await {
-        let handler = async |shop: Shop, attempt: Attempt| {
+    for shop in CommitShop::each().await {
+        let handler = async |shop: CommitShop, attempt: Attempt| {
             assert_eq!(shop.pool.commit(&attempt, "book", &[Insert("seat")]).await.unwrap(), Ok(1));
             if attempt.is_rerun() { StatusCode::GONE } else { FAILED }
         };
@@ -28,12 +28,12 @@ async fn ok_commits_once_whatever_the_response_is() {
 
 #[tokio::test]
 async fn a_refusal_or_an_error_before_any_effect_rolls_back_and_frees_the_key() {
-    for shop in Shop::each().await {
+    for shop in CommitShop::each().await {
         for (ending, status) in [(Refuse, 409), (fail(), 422)] {
             assert_eq!(shop.book("k", vec![Insert("seat"), ending]).await, status);
             assert_eq!((shop.take_rows().await.len(), shop.is_free("k").await), (0, true));
         }
-        let redirecting = async |shop: Shop, attempt: Attempt| {
+        let redirecting = async |shop: CommitShop, attempt: Attempt| {
             shop.pool.commit(&attempt, "book", &[fail()]).await.unwrap_err();
             StatusCode::SEE_OTHER
         };
@@ -43,8 +43,8 @@ async fn a_refusal_or_an_error_before_any_effect_rolls_back_and_frees_the_key() 
 
 #[tokio::test]
 async fn an_error_after_a_charge_leaves_the_work_to_the_retry() {
-    for shop in Shop::each().await {
-        let handler = async |shop: Shop, attempt: Attempt| {
+    for shop in CommitShop::each().await {
+        let handler = async |shop: CommitShop, attempt: Attempt| {
             call(&attempt, "charge").await.unwrap();
             let script = [Insert("seat"), fail()];
             respond(shop.pool.commit(&attempt, "book", &script[..if attempt.is_rerun() { 1 } else { 2 }]).await)
@@ -56,9 +56,9 @@ async fn an_error_after_a_charge_leaves_the_work_to_the_retry() {
 
 #[tokio::test]
 async fn no_retry_books_what_was_refused_and_refunded() {
-    for shop in Shop::each().await {
+    for shop in CommitShop::each().await {
         for key in ["commit", "commit_once"] {
-            let handler = async move |shop: Shop, attempt: Attempt| {
+            let handler = async move |shop: CommitShop, attempt: Attempt| {
                 call(&attempt, "charge").await.unwrap();
                 // A seat is free again in the retry.
                 let script = [Insert("seat"), Refuse];
@@ -84,12 +84,12 @@ async fn no_retry_books_what_was_refused_and_refunded() {
 
 #[tokio::test]
 async fn a_receipt_carries_the_decisions_and_refusals_before_it() {
-    for shop in Shop::each().await {
+    for shop in CommitShop::each().await {
         // More than a few are written to the record first.
         for decisions in [1, 10] {
             let (key, store, reads) = (decisions.to_string(), Arc::clone(&shop.store), Runs::default());
             let own = reads.clone();
-            let handler = async move |shop: Shop, attempt: Attempt| {
+            let handler = async move |shop: CommitShop, attempt: Attempt| {
                 for number in 0..decisions {
                     attempt.decide(&format!("price {number}"), async || Ok::<_, ()>(own.count())).await.unwrap();
                 }
@@ -114,10 +114,10 @@ async fn a_receipt_carries_the_decisions_and_refusals_before_it() {
 
 #[tokio::test]
 async fn a_refund_after_an_error_needs_skip_step() {
-    let shops = Vec::from_iter(Shop::each().await);
+    let shops = Vec::from_iter(CommitShop::each().await);
     futures_util::future::join_all(shops.iter().map(async |shop| {
         for (key, status) in [("skipped", 410), ("not-skipped", 500)] {
-            let handler = async move |shop: Shop, attempt: Attempt| {
+            let handler = async move |shop: CommitShop, attempt: Attempt| {
                 call(&attempt, "charge").await?;
                 shop.pool.commit(&attempt, "book", &[fail()]).await.unwrap_err();
                 if key == "skipped" {
@@ -133,7 +133,7 @@ async fn a_refund_after_an_error_needs_skip_step() {
 
 #[tokio::test]
 async fn a_missing_table_of_receipts_shows_before_the_charge() {
-    for shop in Shop::without_receipts().await {
+    for shop in CommitShop::without_receipts().await {
         let charges = Runs::default();
         let own = charges.clone();
         let handler =
@@ -150,7 +150,7 @@ async fn a_missing_table_of_receipts_shows_before_the_charge() {
 #[cfg(all(feature = "postgres", feature = "sqlite"))]
 #[tokio::test]
 async fn a_pool_of_another_kind_of_database_is_named() {
-    let (postgres, sqlite) = (Shop::postgres_at("read committed").await, Shop::sqlite().await);
+    let (postgres, sqlite) = (CommitShop::postgres_at("read committed").await, CommitShop::sqlite().await);
     let other = sqlite.clone();
     let handler = async move |_, attempt: Attempt| {
         let error = other.pool.commit(&attempt, "book", &[Insert("seat")]).await.unwrap_err();
@@ -162,7 +162,7 @@ async fn a_pool_of_another_kind_of_database_is_named() {
 
 #[tokio::test]
 async fn large_results_and_encrypted_ones_commit_too() {
-    for shop in Shop::each().await {
+    for shop in CommitShop::each().await {
         let layer = layer(EncryptedStore::new(Arc::clone(&shop.store), EncryptionKeys::new(1, [1; 32])));
         for (key, size) in [("small", 10), ("large", 100_000)] {
             let own = shop.clone();
@@ -184,7 +184,7 @@ async fn large_results_and_encrypted_ones_commit_too() {
 
 #[tokio::test]
 async fn once_commits_in_the_same_way() {
-    for shop in Shop::each().await {
+    for shop in CommitShop::each().await {
         let (once, own) = (Once::from(shop.layer()), shop.clone());
         let work = async move |attempt: Attempt| {
             let booked = own.pool.commit(&attempt, "book", &[Insert("seat")]).await.map_err(drop)?;
@@ -198,7 +198,7 @@ async fn once_commits_in_the_same_way() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_key_in_two_scopes_commits_once_in_each_and_replays_its_own_receipt() {
-    for shop in Shop::each().await {
+    for shop in CommitShop::each().await {
         let book = |user: &'static str| {
             let pool = shop.other.clone();
             super::app::send(shop.layer().scope(move |_| Some(user.into())), "k", async move |attempt| {

@@ -12,7 +12,7 @@ use support::{
 };
 use tower_idempotency::{Attempt, Isolation, PostgresStore};
 
-use super::app::{Do, Do::*, Shop, respond, sql};
+use super::app::{CommitShop, Do, Do::*, respond, sql};
 
 const FUNCTION: &str = "idempotency_keys_receipt_1";
 
@@ -27,7 +27,7 @@ const SPY: &str = "
 
 /// A shop with the tables of 0.1.4, whose transactions run as a clerk who does not own them.
 struct Clerks {
-    shop: Shop,
+    shop: CommitShop,
     owner: PostgresStore,
     clerk: String,
     url: String,
@@ -40,7 +40,7 @@ impl Clerks {
         let (admin, clerk) = (database.pool(4).await, format!("{}_clerk", database.name));
         let options = (*admin.connect_options()).clone().username(&clerk).options([("synchronous_commit", "off")]);
         let pool = PgPoolOptions::new().max_connections(1).acquire_timeout(PATIENCE).connect_lazy_with(options);
-        let (shop, owner) = (Shop::create(pool, admin.clone(), ()).await, PostgresStore::new(admin.clone()));
+        let (shop, owner) = (CommitShop::create(pool, admin.clone(), ()).await, PostgresStore::new(admin.clone()));
         admin.run(&format!("{}; {SPY}", owner.receipts_ddl())).await;
         admin.run(&format!("create role {clerk} login; grant all on all tables in schema public to {clerk}")).await;
         let url = database.url().replacen("//postgres", &format!("//{clerk}"), 1);
@@ -120,7 +120,7 @@ async fn a_commit_that_fails_as_a_missing_function_does_is_not_sent_again() {
 async fn the_function_refuses_a_run_that_was_replaced_and_a_session_without_foreign_keys() {
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
         let clerks = Clerks::migrated(isolation).await;
-        let replaced = async |shop: Shop, attempt: Attempt| {
+        let replaced = async |shop: CommitShop, attempt: Attempt| {
             let pool = shop.pool.clone();
             // The closure waits for this lock, so it has its snapshot before the takeover.
             let lock = shop.other.hold("select pg_advisory_xact_lock(62)").await;

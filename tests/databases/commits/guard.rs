@@ -10,10 +10,10 @@ use support::{
 };
 use tower_idempotency::{Attempt, IdempotencyLayer, OnAbandoned, StepError, TransactionError};
 
-use super::app::{Do, Do::*, Shop, fail, respond, send, sql};
+use super::app::{CommitShop, Do, Do::*, fail, respond, send, sql};
 
 /// Sends a script three times with one key. Returns the rows, of which there are none unless a response is 201.
-pub(super) async fn rows_of(shop: &Shop, script: Vec<Do>) -> Vec<String> {
+pub(super) async fn rows_of(shop: &CommitShop, script: Vec<Do>) -> Vec<String> {
     let key = uuid::Uuid::new_v4().to_string();
     let mut statuses = Vec::new();
     for _ in 0..3 {
@@ -36,7 +36,7 @@ pub(super) fn batch(refused: usize, failing: usize) -> Vec<Do> {
 
 #[tokio::test]
 async fn savepoints_of_which_sqlx_loses_count_commit_all_or_nothing() {
-    for shop in Shop::each_guard().await {
+    for shop in CommitShop::each_guard().await {
         for (refused, failing) in (0..=4).flat_map(|refused| (0..=4).map(move |failing| (refused, failing))) {
             let rows = rows_of(&shop, batch(refused, failing)).await;
             // Only PostgreSQL aborts a transaction after a statement.
@@ -52,7 +52,7 @@ async fn savepoints_of_which_sqlx_loses_count_commit_all_or_nothing() {
 
 #[tokio::test]
 async fn the_closure_cannot_end_its_transaction() {
-    for shop in Shop::each().await {
+    for shop in CommitShop::each().await {
         let own = match shop.kind() {
             Kind::Postgres => "commit and chain",
             Kind::MySql => "truncate table writes",
@@ -67,7 +67,7 @@ async fn the_closure_cannot_end_its_transaction() {
 
 #[tokio::test]
 async fn a_refusal_after_the_transaction_was_lost_is_not_remembered() {
-    for shop in Shop::each_guard().await {
+    for shop in CommitShop::each_guard().await {
         let lose = match shop.kind() {
             Kind::MySql => "kill connection_id()",
             Kind::Postgres | Kind::Sqlite => "rollback",
@@ -81,7 +81,7 @@ async fn a_refusal_after_the_transaction_was_lost_is_not_remembered() {
 async fn an_ignored_deadlock_commits_nothing() {
     let database = support::mysql::Server::shared().database().await;
     let (pool, other) = (database.pool(1).await, database.pool(4).await);
-    let shop = Shop::create(pool, other.clone(), database).await;
+    let shop = CommitShop::create(pool, other.clone(), database).await;
     shop.store.migrate_receipts().await.unwrap();
     let rows = Vec::from_iter((1..=200).map(|id| format!("({id}, 0)"))).join(", ");
     shop.other.run(&format!("create table locks (id int primary key, n int); insert into locks values {rows}")).await;
@@ -106,7 +106,7 @@ async fn an_ignored_deadlock_commits_nothing() {
 
 #[tokio::test]
 async fn a_step_within_the_transaction_fails_and_nothing_commits_in_any_set_up() {
-    for shop in Shop::each().await {
+    for shop in CommitShop::each().await {
         let plain = IdempotencyLayer::new(Arc::clone(&shop.store)).store_timeout(Duration::from_secs(60));
         for layer in [shop.layer(), plain.on_abandoned(OnAbandoned::Rerun)] {
             let own = shop.clone();
@@ -119,9 +119,9 @@ async fn a_step_within_the_transaction_fails_and_nothing_commits_in_any_set_up()
 
 #[tokio::test]
 async fn a_run_that_has_lost_its_key_neither_commits_nor_refuses() {
-    for shop in Shop::each_guard().await {
+    for shop in CommitShop::each_guard().await {
         for (key, ending) in [("commits", Insert("payout")), ("refuses", Refuse)] {
-            let handler = async move |shop: Shop, attempt: Attempt| {
+            let handler = async move |shop: CommitShop, attempt: Attempt| {
                 take_over_id(&shop.store, &id(key)).await;
                 respond(shop.pool.commit(&attempt, "book", &[Insert("debit"), ending]).await)
             };
@@ -132,8 +132,8 @@ async fn a_run_that_has_lost_its_key_neither_commits_nor_refuses() {
 
 #[tokio::test]
 async fn a_dropped_call_rolls_back_and_restores_its_connection() {
-    for shop in Shop::each_guard().await {
-        let handler = async |shop: Shop, attempt: Attempt| {
+    for shop in CommitShop::each_guard().await {
+        let handler = async |shop: CommitShop, attempt: Attempt| {
             // Each round lets the call come further.
             for polls in 0..50 {
                 let call = shop.pool.commit(&attempt, "book", &[Insert("debit"), Hang]);
@@ -149,9 +149,9 @@ async fn a_dropped_call_rolls_back_and_restores_its_connection() {
 #[tokio::test]
 async fn the_error_for_a_transaction_that_has_ended_early_is_transient() {
     // An XA transaction rejects `rollback`.
-    for shop in Shop::each_guard().await.filter(|shop| shop.kind() != Kind::MySql) {
+    for shop in CommitShop::each_guard().await.filter(|shop| shop.kind() != Kind::MySql) {
         for (key, last) in [("booked", sql("select 1")), ("refused", Refuse)] {
-            let handler = async move |shop: Shop, attempt: Attempt| {
+            let handler = async move |shop: CommitShop, attempt: Attempt| {
                 let ended = shop.pool.commit(&attempt, "book", &[Try(vec![sql("rollback")]), last]).await;
                 let Err(StepError::Failed(error)) = ended else { panic!("{ended:?}") };
                 let error = TransactionError::from(error);

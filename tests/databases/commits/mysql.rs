@@ -12,13 +12,13 @@ use support::{
 };
 use tower_idempotency::{Attempt, Isolation, MySqlStore, Receipt};
 
-use super::app::{Do::*, Shop, fail, sql};
+use super::app::{CommitShop, Do::*, fail, sql};
 
 /// The shop's user has the name of its database, and no right outside of it.
-async fn shop_of_plain_user(database: &Database) -> (Shop, &str) {
+async fn shop_of_plain_user(database: &Database) -> (CommitShop, &str) {
     let (root, user) = (database.pool(4).await, &database.name[..30]);
     root.run(&format!("create user {user}; grant all on {}.* to {user}", database.name)).await;
-    let mut shop = Shop::with_receipts(root.clone(), root, ()).await;
+    let mut shop = CommitShop::with_receipts(root.clone(), root, ()).await;
     shop.pool = Arc::new(pool_of(user, database).await);
     (shop, user)
 }
@@ -74,9 +74,9 @@ async fn temporary_tables_work_and_on_mysql_they_need_a_right() {
 async fn the_transaction_has_the_isolation_level_of_the_store() {
     let database = Server::shared().database().await;
     let (pool, other) = (database.pool(1).await, database.pool(4).await);
-    let mut shop = Shop::with_receipts(pool.clone(), other.clone(), ()).await;
+    let mut shop = CommitShop::with_receipts(pool.clone(), other.clone(), ()).await;
     shop.store = Arc::new(MySqlStore::new(other).isolation(Isolation::ReadCommitted));
-    let handler = async move |shop: Shop, attempt: Attempt| {
+    let handler = async move |shop: CommitShop, attempt: Attempt| {
         let counted = attempt.commit("count", &pool, async |tx| {
             let count = || sqlx::query_scalar::<_, i64>("select count(*) from writes");
             let before = count().fetch_one(&mut *tx).await?;
@@ -96,7 +96,7 @@ async fn commit_once_writes_no_xa_events_to_the_binary_log() {
     }));
     let database = server.database().await;
     let pool = database.pool(1).await;
-    let shop = Shop::with_receipts(pool.clone(), database.pool(4).await, ()).await;
+    let shop = CommitShop::with_receipts(pool.clone(), database.pool(4).await, ()).await;
     let has_xa_events = async || {
         let events = shop.other.column("show binlog events", 5).await;
         assert!(events.iter().any(|event| event.ends_with(".writes)")), "{events:?}");
@@ -122,7 +122,7 @@ async fn commit_once_writes_no_xa_events_to_the_binary_log() {
 
 #[tokio::test]
 async fn a_session_that_cannot_be_restored_is_terminated() {
-    let shop = Shop::mysql_at("repeatable read").await;
+    let shop = CommitShop::mysql_at("repeatable read").await;
     assert_ne!(shop.book("k", vec![Insert("seat"), sql("set @tower_idempotency_autocommit = 'x'"), Refuse]).await, 201);
     assert_eq!(shop.take_rows().await, [""; 0]);
 }

@@ -8,7 +8,7 @@ use support::{
 };
 use tower_idempotency::{PostgresStore, Store};
 
-use super::app::{Do::*, Shop, fail};
+use super::app::{CommitShop, Do::*, fail};
 
 const PARTITIONS: i64 = 32;
 
@@ -30,7 +30,7 @@ async fn neither_the_purge_nor_a_request_reads_every_partition() {
     );
     let first = database.pool(1).await;
     first.run(&set_up).await;
-    let shop = Shop::with_receipts(database.pool(2).await, first, ()).await;
+    let shop = CommitShop::with_receipts(database.pool(2).await, first, ()).await;
     let fill = "insert into idempotency_keys
         select 's', md5(n::text), 'COMPLETED', 1, md5(n::text)::uuid, '', 200, repeat('x', 400)::bytea, t, t, t, t, t
         from generate_series(1, 10000) n, lateral (select now() + (n - 1000.5) * interval '1 hour' as t) due;

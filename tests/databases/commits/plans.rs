@@ -12,12 +12,12 @@ use tower_idempotency::{
 };
 use uuid::Uuid;
 
-use super::app::{Do::Insert, Shop, fail};
+use super::app::{CommitShop, Do::Insert, fail};
 
 const RECORDS: i64 = 50_000;
 
 /// Sends each kind of request and store call, alone and in batches.
-async fn traffic(shop: &Shop) {
+async fn traffic(shop: &CommitShop) {
     for concurrent in [1, 6] {
         join_all((0..concurrent).map(async |_| {
             assert_eq!(shop.book_anew(vec![Insert("seat")]).await, 201);
@@ -54,7 +54,7 @@ async fn a_table_that_was_vacuumed_with_few_records_is_not_scanned_after_it_has_
             admin.run("alter function idempotency_keys_complete_1 reset enable_seqscan").await;
             admin.run("alter function idempotency_keys_receipt_1 reset all set work_mem = 7000").await;
         }
-        let shop = Shop::with_receipts(database.pool(2).await, database.pool(2).await, ()).await;
+        let shop = CommitShop::with_receipts(database.pool(2).await, database.pool(2).await, ()).await;
         let own = "select count(*) from pg_proc where 'work_mem=7000' = any(proconfig)";
         assert_eq!(admin.number(own).await, i64::from(has_old_functions), "an administrator's setting stays");
         admin.run("alter table idempotency_keys set (autovacuum_enabled = off)").await;
@@ -80,7 +80,7 @@ async fn a_table_that_was_vacuumed_with_few_records_is_not_scanned_after_it_has_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scan_in_a_trigger_is_not_compiled_in_the_functions_of_the_store() {
     let database = Server::shared().database().await;
-    let shop = Shop::with_receipts(database.pool(2).await, database.pool(2).await, ()).await;
+    let shop = CommitShop::with_receipts(database.pool(2).await, database.pool(2).await, ()).await;
     let trigger = r"
         create function audit() returns trigger language plpgsql as $$ begin
             assert current_setting('enable_seqscan') = 'on' or current_setting('jit') = 'off'; return null;

@@ -12,10 +12,10 @@ use support::{
 };
 use tower_idempotency::{Isolation, PostgresStore};
 
-use super::app::{Do::*, Shop, sql};
+use super::app::{CommitShop, Do::*, sql};
 
 /// Lets a buyer wait for the lock of a rival who takes the last seat. `rival` is a pool of the shop's database.
-async fn assert_one_seat_is_sold(shop: &Shop, rival: &PgPool, level: &str) {
+async fn assert_one_seat_is_sold(shop: &CommitShop, rival: &PgPool, level: &str) {
     let mut first = rival.begin().await.unwrap();
     sqlx::raw_sql("insert into writes values ('first')").execute(&mut *first).await.unwrap();
     let buy = vec![
@@ -41,7 +41,7 @@ async fn single(url: &str) -> PgPool {
 async fn the_snapshot_follows_the_first_lock_at_the_level_of_the_store_or_the_pool() {
     let database = postgres::schema().await;
     let other = database.pool(4).await;
-    let shop = Shop::with_receipts(database.pool(1).await, other.clone(), ()).await;
+    let shop = CommitShop::with_receipts(database.pool(1).await, other.clone(), ()).await;
     for (isolation, level) in
         [(Isolation::RepeatableRead, "repeatable read"), (Isolation::Serializable, "serializable")]
     {
@@ -58,7 +58,7 @@ async fn the_snapshot_follows_the_first_lock_at_the_level_of_the_store_or_the_po
 async fn the_snapshot_follows_the_first_lock_at_the_level_of_the_role_or_the_database() {
     let database = postgres::Server::shared().database().await;
     let (other, name) = (database.pool(4).await, &database.name);
-    let mut shop = Shop::with_receipts(database.pool(1).await, other.clone(), ()).await;
+    let mut shop = CommitShop::with_receipts(database.pool(1).await, other.clone(), ()).await;
     let owners = [
         (format!("database {name}"), "serializable"),
         (format!("role postgres in database {name}"), "repeatable read"),
@@ -78,7 +78,7 @@ async fn the_guard_follows_a_level_that_changes_while_the_service_runs() {
     let server = postgres::Server::own();
     let database = server.database().await;
     let other = database.pool(4).await;
-    let shop = Shop::with_receipts(database.pool(1).await, other.clone(), ()).await;
+    let shop = CommitShop::with_receipts(database.pool(1).await, other.clone(), ()).await;
     let change = async |level: &str| {
         other.run(&format!("alter system set default_transaction_isolation = '{level}'")).await;
         other.run("select pg_reload_conf()").await;
@@ -104,7 +104,7 @@ async fn the_guard_follows_a_level_that_changes_while_the_service_runs() {
 async fn the_guard_of_an_ordinary_owner_follows_the_level_of_each_session() {
     let database = postgres::Server::shared().database().await;
     let (pool, other) = (database.application_pool(1).await, database.application_pool(4).await);
-    let shop = Shop::with_receipts(pool, other.clone(), ()).await;
+    let shop = CommitShop::with_receipts(pool, other.clone(), ()).await;
     for level in ["read committed", "repeatable read", "read uncommitted", "serializable", "read committed"] {
         shop.pool.run(&format!("set default_transaction_isolation = '{level}'")).await;
         assert_one_seat_is_sold(&shop, &other, level).await;
@@ -113,7 +113,7 @@ async fn the_guard_of_an_ordinary_owner_follows_the_level_of_each_session() {
 
 #[tokio::test]
 async fn with_one_snapshot_a_commit_statement_is_neither_a_success_nor_a_refusal() {
-    let shop = Shop::postgres_at("repeatable read").await;
+    let shop = CommitShop::postgres_at("repeatable read").await;
     for ending in ["commit", "commit and chain", "commit; begin read write", "reset all; commit and chain"] {
         for last in [sql("select 1"), Refuse] {
             assert_eq!(shop.book_anew(vec![Insert("debit"), sql(ending), last]).await, 422, "{ending}");
@@ -126,7 +126,7 @@ async fn with_one_snapshot_a_commit_statement_is_neither_a_success_nor_a_refusal
 async fn behind_a_pooler_a_write_after_a_rollback_statement_commits_alone_and_the_call_fails() {
     let database = postgres::Server::shared().database().await;
     let pooler = PgBouncer::with_settings(&database, "default_pool_size = 1");
-    let mut shop = Shop::with_receipts(single(pooler.url()).await, database.pool(4).await, ()).await;
+    let mut shop = CommitShop::with_receipts(single(pooler.url()).await, database.pool(4).await, ()).await;
     for isolation in [Isolation::ReadCommitted, Isolation::RepeatableRead] {
         shop.store = Arc::new(PostgresStore::new(database.pool(2).await).isolation(isolation));
         for last in [sql("select 1"), Refuse] {
@@ -140,8 +140,8 @@ async fn behind_a_pooler_a_write_after_a_rollback_statement_commits_alone_and_th
 ///
 /// `_login` may log in, and inherits nothing. `_app` may add receipts. `_tenant` may only place its own orders.
 /// A deferred trigger notes the role under which an order commits.
-async fn shop_with_roles(database: &postgres::Database) -> (Shop, &str) {
-    let shop = Shop::with_receipts(database.pool(1).await, database.pool(4).await, ()).await;
+async fn shop_with_roles(database: &postgres::Database) -> (CommitShop, &str) {
+    let shop = CommitShop::with_receipts(database.pool(1).await, database.pool(4).await, ()).await;
     let name = &database.name;
     let set_up = format!(
         "create role {name}_login login noinherit; create role {name}_app; create role {name}_tenant;
@@ -158,7 +158,7 @@ async fn shop_with_roles(database: &postgres::Database) -> (Shop, &str) {
 }
 
 /// Places an order after this statement. Returns the role of its commit.
-async fn order(shop: &Shop, first: &str) -> Vec<String> {
+async fn order(shop: &CommitShop, first: &str) -> Vec<String> {
     let session = "select session_user || ' ' || current_user";
     let before = shop.pool.text(session).await;
     assert_eq!(shop.book_anew(vec![sql(first), sql("insert into public.orders values (current_user)")]).await, 201);

@@ -13,7 +13,7 @@ use support::{
 };
 use tower_idempotency::{Attempt, Isolation, PostgresStore};
 
-use super::app::{Do::*, Shop, respond, sql};
+use super::app::{CommitShop, Do::*, respond, sql};
 
 const LEVELS: [Isolation; 2] = [Isolation::ReadCommitted, Isolation::Serializable];
 
@@ -43,7 +43,7 @@ const LOSSES: [&str; 4] = [
 /// A shop whose transactions begin as the superuser, behind a proxy. It has three more roles, whose names start with
 /// that of the database. `_app` may add receipts, `_tenant` may only place orders, and `_login` may switch to both.
 struct Tenants {
-    shop: Shop,
+    shop: CommitShop,
     proxy: Proxy,
     database: Database,
 }
@@ -53,7 +53,7 @@ impl Tenants {
         let database = Server::shared().database().await;
         let admin = database.pool(4).await;
         let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
-        let mut shop = Shop::with_receipts(admin.clone(), admin.clone(), ()).await;
+        let mut shop = CommitShop::with_receipts(admin.clone(), admin.clone(), ()).await;
         shop.store = Arc::new(PostgresStore::new(admin.clone()).isolation(isolation));
         let name = &database.name;
         let roles = format!(
@@ -191,7 +191,7 @@ async fn a_tenant_whose_run_has_lost_its_key_commits_nothing() {
     for isolation in LEVELS {
         let tenants = Tenants::open(isolation).await;
         let script = [Insert("late"), sql(&format!("set local role {}_tenant", tenants.database.name))];
-        let replaced = async move |shop: Shop, attempt: Attempt| {
+        let replaced = async move |shop: CommitShop, attempt: Attempt| {
             take_over_id(&shop.store, &id("k")).await;
             respond(shop.pool.commit(&attempt, "book", &script).await)
         };

@@ -8,13 +8,13 @@ use support::{postgres, proxy::Proxy, sockets::PATIENCE, sql::SqlPool};
 use tokio::sync::Notify;
 use tower_idempotency::{Attempt, Isolation, PostgresStore};
 
-use super::app::{Do::*, Shop, fail, sql};
+use super::app::{CommitShop, Do::*, fail, sql};
 
 /// The start of a savepoint's name in the statements of sqlx. Ours are in lower case.
 const OF_SQLX: &str = "SAVEPOINT _sqlx";
 
 /// Returns a serializable shop, in which the server gets this text in place of `OF_SQLX`.
-async fn shop_with(text: &str) -> (Shop, PgPool, Proxy) {
+async fn shop_with(text: &str) -> (CommitShop, PgPool, Proxy) {
     let database = postgres::schema().await;
     let other = database.pool(4).await;
     let proxy = Proxy::before(([127, 0, 0, 1], database.port).into()).await;
@@ -22,7 +22,7 @@ async fn shop_with(text: &str) -> (Shop, PgPool, Proxy) {
     proxy.record_messages();
     let options = (*other.connect_options()).clone().port(proxy.port());
     let pool = PgPoolOptions::new().max_connections(1).acquire_timeout(PATIENCE).connect_lazy_with(options);
-    let mut shop = Shop::with_receipts(pool.clone(), other.clone(), database).await;
+    let mut shop = CommitShop::with_receipts(pool.clone(), other.clone(), database).await;
     shop.store = Arc::new(PostgresStore::new(other).isolation(Isolation::Serializable));
     (shop, pool, proxy)
 }

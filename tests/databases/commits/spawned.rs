@@ -10,13 +10,13 @@ use tokio::{
 };
 use tower_idempotency::{Attempt, StepError};
 
-use super::app::{Shop, call};
+use super::app::{CommitShop, call};
 
 #[tokio::test]
 async fn a_transaction_whose_work_returns_after_the_run_has_ended_is_rolled_back() {
     let database = support::postgres::schema().await;
     let pool = database.pool(1).await;
-    let shop = Shop::with_receipts(pool.clone(), database.pool(4).await, database).await;
+    let shop = CommitShop::with_receipts(pool.clone(), database.pool(4).await, database).await;
     let has_responded = Arc::new(Notify::new());
     let may_return = Arc::clone(&has_responded);
     let (results, mut result) = unbounded_channel();

@@ -15,7 +15,7 @@ use tower_idempotency::{
     store::{Claimed, Fenced, RecordId},
 };
 
-use super::app::{Do::*, Shop, fail, sql};
+use super::app::{CommitShop, Do::*, fail, sql};
 
 /// A path that adds an entry for each request adds this many.
 const ROUNDS: usize = 4;
@@ -25,7 +25,7 @@ fn key() -> String {
 }
 
 /// Sends one request on each path.
-async fn each_path(shop: &Shop, pool: &PgPool, take_role: &str) {
+async fn each_path(shop: &CommitShop, pool: &PgPool, take_role: &str) {
     for (last, status) in [(sql(take_role), 201), (Refuse, 409), (fail(), 422), (sql("rollback"), 422)] {
         assert_eq!(shop.book_anew(vec![Insert("seat"), last]).await, status);
     }
@@ -63,7 +63,7 @@ async fn no_request_adds_an_entry_to_pg_stat_statements() {
     server.start().await;
     let database = server.database().await;
     let admin = database.pool(2).await;
-    let shop = Shop::with_receipts(admin.clone(), admin.clone(), ()).await;
+    let shop = CommitShop::with_receipts(admin.clone(), admin.clone(), ()).await;
     admin.run("create extension pg_stat_statements; grant all on all tables in schema public to shop").await;
     let entries = async || admin.column("select query || ' ' || queryid from pg_stat_statements", 0).await;
 

@@ -16,7 +16,7 @@ use support::{
 };
 use tokio::task::JoinSet;
 
-use super::app::{Do::Insert, Driver, Shop};
+use super::app::{CommitShop, Do::Insert, Driver};
 
 const CONNECTIONS: u32 = 10;
 const ORDERS: usize = 6;
@@ -44,7 +44,7 @@ async fn full_pool<DB: Database>(url: &str) -> (Pool<DB>, Arc<AtomicU32>) {
 
 /// Retries each order until it is booked, and returns how many requests have failed.
 async fn failures(
-    shop: &Shop,
+    shop: &CommitShop,
     pool: impl Driver + 'static,
     opened: &AtomicU32,
     store: impl SqlStore,
@@ -91,7 +91,7 @@ async fn a_saturated_mysql_pool_leaves_the_old_primary_and_no_request_fails() {
     let server = mysql::Server::of(MySql::program(false));
     let database = server.database().await;
     let root = database.pool(4).await;
-    let shop = Shop::with_receipts(root.clone(), root.clone(), ()).await;
+    let shop = CommitShop::with_receipts(root.clone(), root.clone(), ()).await;
     server.demote().await;
     let right = if mysql::Server::is_mysql() { "super" } else { "read_only admin" };
     let mut failed = Vec::new();
@@ -119,7 +119,7 @@ async fn a_commit_stops_reconnecting_while_mysql_stays_read_only_and_its_retry_b
     let server = mysql::Server::of(MySql::program(false));
     let database = server.database().await;
     let root = database.pool(4).await;
-    let mut shop = Shop::with_receipts(root.clone(), root.clone(), ()).await;
+    let mut shop = CommitShop::with_receipts(root.clone(), root.clone(), ()).await;
     root.run(&format!("create user seller; grant all on {}.* to seller", database.name)).await;
     let (pool, opened) = full_pool::<MySql>(&database.url().replace("root@", "seller@")).await;
     shop.pool = Arc::new(pool);
@@ -146,7 +146,7 @@ async fn a_saturated_postgres_pool_leaves_the_old_primary_after_one_failed_reque
 
     let database = postgres::Server::shared().database().await;
     let (root, admin) = (database.pool(4).await, database.pool(1).await);
-    let shop = Shop::with_receipts(root.clone(), root.clone(), ()).await;
+    let shop = CommitShop::with_receipts(root.clone(), root.clone(), ()).await;
     root.run("grant all on all tables in schema public to shop").await;
     let alter = format!("alter database {}", database.name);
     let mut failed = Vec::new();
@@ -181,7 +181,7 @@ async fn a_serializable_commit_leaves_a_standby_and_does_not_fail() {
 
     let primary = postgres::Server::own();
     let root = primary.database().await.pool(4).await;
-    let mut shop = Shop::with_receipts(root.clone(), root.clone(), ()).await;
+    let mut shop = CommitShop::with_receipts(root.clone(), root.clone(), ()).await;
     let standby = postgres::Standby::of(&primary);
     let proxy = Proxy::before(([127, 0, 0, 1], standby.port).into()).await;
     let options = (*root.connect_options()).clone().port(proxy.port());

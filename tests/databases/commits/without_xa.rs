@@ -5,7 +5,7 @@ use sqlx::mysql::MySqlPoolOptions;
 use support::{mysql::Server, proxy::Proxy, sockets::PATIENCE};
 use tower_idempotency::MySqlStore;
 
-use super::app::{Do::*, Shop, fail};
+use super::app::{CommitShop, Do::*, fail};
 
 const XA_START: &str = "xa start 'tower-idempotency ";
 const NO_XA: &str = "set @a = no_xa(), @b = '    ";
@@ -17,7 +17,7 @@ async fn without_xa_a_commit_applies_once_and_a_business_error_or_a_failure_roll
     proxy.rewrite(XA_START, NO_XA);
     let options = MySqlStore::options(database.url()).unwrap().port(proxy.port());
     let other = database.pool(4).await;
-    let mut shop = Shop::with_receipts(other.clone(), other, database).await;
+    let mut shop = CommitShop::with_receipts(other.clone(), other, database).await;
     shop.pool =
         Arc::new(MySqlPoolOptions::new().max_connections(1).acquire_timeout(PATIENCE).connect_lazy_with(options));
     shop.other

@@ -11,7 +11,7 @@ use tower_idempotency::{
     store::{ReceiptStatement, RecordId, StoreError, Token},
 };
 
-use super::app::{Do::Insert, Shop, layer, respond, send};
+use super::app::{CommitShop, Do::Insert, layer, respond, send};
 
 #[derive(Debug)]
 struct Editing(Arc<dyn SqlStore>, fn(&mut ReceiptStatement));
@@ -42,7 +42,7 @@ async fn a_changed_statement_or_a_parameter_with_a_quote_is_sent_as_it_is() {
         |statement| statement.parameter = statement.parameter.replace(']', r#","O'Brien"]"#),
     ];
     for edit in edits {
-        let shop = Shop::postgres_at("read committed").await;
+        let shop = CommitShop::postgres_at("read committed").await;
         let pool = Arc::clone(&shop.pool);
         let book = async move |attempt| respond(pool.commit(&attempt, "book", &[Insert("seat")]).await);
         assert_eq!(send(layer(Hooked(Editing(Arc::clone(&shop.store), edit))), "k", book).await, 201);
@@ -54,7 +54,7 @@ async fn a_changed_statement_or_a_parameter_with_a_quote_is_sent_as_it_is() {
 #[cfg(feature = "mysql")]
 #[tokio::test]
 async fn on_mysql_a_changed_statement_is_not_replaced_by_the_cheaper_form() {
-    let shop = Shop::mysql_at("repeatable read").await;
+    let shop = CommitShop::mysql_at("repeatable read").await;
     let pool = Arc::clone(&shop.pool);
     let book = async move |attempt| respond(pool.commit(&attempt, "book", &[Insert("seat")]).await);
     // The text keeps its length, so its parameter is still inlined.

@@ -19,15 +19,16 @@ pub(super) use crate::request::send;
 /// How long a connection, a lock or a call of the store may take on a busy machine.
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 
+/// A database with a table `charges`, a store, and a plain layer that reruns, for tests of `Attempt::commit_once`.
 #[derive(Clone)]
-pub(super) struct Shop {
+pub(super) struct ReceiptShop {
     pub(super) url: String,
     pub(super) pool: Arc<dyn Driver>,
     pub(super) store: Arc<dyn SqlStore>,
     database: Arc<dyn Any + Send + Sync>,
 }
 
-impl Shop {
+impl ReceiptShop {
     pub(super) async fn each() -> impl Iterator<Item = Self> {
         Self::on_each(KINDS).await
     }
@@ -180,13 +181,13 @@ pub(super) fn layer<S: Store>(store: S) -> IdempotencyLayer<S> {
 }
 
 /// A correct handler. Its charge has the name of the key.
-pub(super) async fn charge(shop: Shop, attempt: Attempt) {
+pub(super) async fn charge(shop: ReceiptShop, attempt: Attempt) {
     let key = attempt.key().as_str();
     assert_eq!(attempt.commit_once("charge", |receipt| shop.charge(key, receipt)).await.unwrap(), key);
 }
 
 /// The same, but then it claims that it did nothing.
-pub(super) async fn charge_and_fail(shop: Shop, attempt: Attempt) -> http::StatusCode {
+pub(super) async fn charge_and_fail(shop: ReceiptShop, attempt: Attempt) -> http::StatusCode {
     charge(shop, attempt).await;
     http::StatusCode::SERVICE_UNAVAILABLE
 }

@@ -10,7 +10,7 @@ use support::{
 };
 use tower_idempotency::{EncryptedStore, EncryptionKeys, Settled, Store};
 
-use super::app::{Shop, charge, charge_and_fail, layer, send};
+use super::app::{ReceiptShop, charge, charge_and_fail, layer, send};
 
 const SUCCESS: i32 = 0;
 const STORE_FAILED: i32 = 1;
@@ -19,7 +19,7 @@ const UNCHANGED: i32 = 3;
 
 /// Checks the exit code of the CLI, and returns all that it prints.
 #[track_caller]
-fn idempotency(shop: &Shop, arguments: &str, code: i32) -> String {
+fn idempotency(shop: &ReceiptShop, arguments: &str, code: i32) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_idempotency"));
     let output = command.env("IDEMPOTENCY_STORE", &shop.url).args(arguments.split(' ')).output().unwrap();
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
@@ -30,7 +30,7 @@ fn idempotency(shop: &Shop, arguments: &str, code: i32) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_program_creates_and_shows_receipts_and_never_releases_one() {
     for kind in KINDS {
-        let shop = Shop::without_receipts(*kind).await;
+        let shop = ReceiptShop::without_receipts(*kind).await;
         shop.pool.run(&idempotency(&shop, "schema --receipts", SUCCESS)).await;
         shop.pool.run("drop table idempotency_keys_receipts").await;
         assert_mentions(&idempotency(&shop, "migrate --receipts", SUCCESS), &["receipts"]);
@@ -55,7 +55,7 @@ async fn the_program_creates_and_shows_receipts_and_never_releases_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_program_releases_no_key_with_a_receipt_that_it_may_not_read() {
-    for shop in Shop::servers().await {
+    for shop in ReceiptShop::servers().await {
         shop.post("k", charge_and_fail).await;
         let shown: Value = idempotency(&shop, "show k --scope tenant --json", SUCCESS).parse().unwrap();
         let attempt = shown["attempt_id"].as_str().unwrap();
@@ -68,7 +68,7 @@ async fn the_program_releases_no_key_with_a_receipt_that_it_may_not_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_receipt_alone_makes_a_record_half_done_and_shows_which_encryption_key_may_settle_it() {
-    let (shop, folder) = (Shop::on(Kind::Sqlite).await, Folder::new());
+    let (shop, folder) = (ReceiptShop::on(Kind::Sqlite).await, Folder::new());
     let file = folder.path().join("key");
     let (store, first) = (EncryptedStore::new(shop.store.clone(), EncryptionKeys::new(1, [7; 32])), shop.clone());
     send(layer(store.clone()), "k", move |attempt| charge_and_fail(first.clone(), attempt)).await;

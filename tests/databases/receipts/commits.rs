@@ -8,11 +8,11 @@ use support::calls::kept;
 use tokio::sync::oneshot;
 use tower_idempotency::{Once, Receipt, StepError};
 
-use super::app::{Shop, charge, charge_and_fail, send};
+use super::app::{ReceiptShop, charge, charge_and_fail, send};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_committed_transaction_never_runs_again() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let keys: Vec<_> = (10..30).map(|number| number.to_string()).collect();
         assert_eq!(join_all(keys.iter().map(|key| shop.post(key, charge_and_fail))).await, [503; 20]);
         assert_eq!(join_all(keys.iter().map(|key| shop.post(key, charge))).await, [200; 20]);
@@ -22,7 +22,7 @@ async fn a_committed_transaction_never_runs_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_whose_reply_was_lost_is_a_success_also_if_the_work_repeats_it() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         shop.post("k", async |shop, attempt| {
             let work = async move |receipt: Receipt<_>| {
                 shop.charge("first", receipt.clone()).await?;
@@ -38,7 +38,7 @@ async fn a_commit_whose_reply_was_lost_is_a_success_also_if_the_work_repeats_it(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_error_before_the_statement_is_an_ordinary_response() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         for key in ["402", "503"] {
             let status: StatusCode = key.parse().unwrap();
             let decline = move |_, attempt: tower_idempotency::Attempt| async move {
@@ -54,7 +54,7 @@ async fn an_error_before_the_statement_is_an_ordinary_response() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_run_does_not_store_its_refusal_over_the_commit_of_another() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let late = shop.post("k", async |shop, attempt| {
             let declined =
                 attempt.commit_once("charge", async |_| Err::<String, _>(StatusCode::PAYMENT_REQUIRED)).await;
@@ -69,7 +69,7 @@ async fn a_late_run_does_not_store_its_refusal_over_the_commit_of_another() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_receipt_is_void_after_its_call_was_dropped() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         shop.post("k", async |shop, attempt| {
             let (sender, receiver) = oneshot::channel();
             let work = |receipt| {
@@ -89,7 +89,7 @@ async fn a_receipt_is_void_after_its_call_was_dropped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_run_has_several_transactions_also_at_the_same_time_and_within_a_step() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         for expected in [503, 503, 200] {
             let status = shop.post("k", async |shop, attempt| {
                 let (shop, attempt) = (&shop, &attempt);
@@ -113,7 +113,7 @@ async fn a_run_has_several_transactions_also_at_the_same_time_and_within_a_step(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renamed_receipt_is_refused() {
-    join_all(Shop::each().await.map(async |shop| {
+    join_all(ReceiptShop::each().await.map(async |shop| {
         shop.post("k", charge_and_fail).await;
         // As after a crash, only the receipt knows the name.
         shop.pool.run("update idempotency_keys set response_body = null").await;
@@ -130,7 +130,7 @@ async fn a_renamed_receipt_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn any_scope_name_and_long_result_come_back_unchanged() {
     const TEXT: &str = "é😀'\"\\\0,?$1 ";
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         for scope in [String::new(), TEXT.to_owned(), TEXT.repeat(100)] {
             let shop = shop.clone();
             let ran = Once::from(shop.layer()).key(scope, r#"'"\,?"#).run(async move |attempt| {

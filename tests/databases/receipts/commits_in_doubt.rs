@@ -17,7 +17,7 @@ use tower_idempotency::{
     store::ReceiptStatement,
 };
 
-use super::app::{PATIENCE, Shop, charge, layer, send};
+use super::app::{PATIENCE, ReceiptShop, charge, layer, send};
 
 /// Makes a statement, and reports an error without executing it. So it may still be on its way.
 async fn lose_statement(attempt: &Attempt) -> ReceiptStatement {
@@ -28,7 +28,7 @@ async fn lose_statement(attempt: &Attempt) -> ReceiptStatement {
     }
 }
 
-async fn commit_late(shop: &Shop, key: &str, statement: ReceiptStatement) -> sqlx::Result<()> {
+async fn commit_late(shop: &ReceiptShop, key: &str, statement: ReceiptStatement) -> sqlx::Result<()> {
     let mut tx = shop.begin(key).await?;
     tx.execute(statement).await?;
     tx.commit().await
@@ -56,7 +56,7 @@ async fn respond_in_doubt(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_response_is_stored_once_the_commit_can_no_longer_happen() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         for (key, outcome) in [("200", None), ("410", None), ("500", Some(Outcome::Done))] {
             let (status, late) = respond_in_doubt(shop.layer(), key, outcome).await;
             commit_late(&shop, key, late).await.unwrap_err();
@@ -68,7 +68,7 @@ async fn a_response_is_stored_once_the_commit_can_no_longer_happen() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_is_freed_only_once_the_commit_can_no_longer_happen() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let (status, late) = respond_in_doubt(shop.layer(), "409", Some(Outcome::NothingDone)).await;
         assert_eq!((status, shop.store.lookup(&id("409")).await.unwrap()), (409, None));
         commit_late(&shop, "409", late).await.unwrap_err();
@@ -77,8 +77,8 @@ async fn a_key_is_freed_only_once_the_commit_can_no_longer_happen() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_business_error_is_returned_only_once_an_earlier_statement_can_no_longer_commit() {
-    for shop in Shop::each().await {
-        let handler = async |shop: Shop, attempt: Attempt| {
+    for shop in ReceiptShop::each().await {
+        let handler = async |shop: ReceiptShop, attempt: Attempt| {
             let mut late = None;
             let book = attempt.commit_once("book", async |receipt| {
                 // The first try loses its connection during the commit, and the second one finds no seat.
@@ -95,7 +95,7 @@ async fn a_business_error_is_returned_only_once_an_earlier_statement_can_no_long
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resumable_step_after_a_skipped_commit_starts_only_once_that_commit_is_ruled_out() {
-    let shop = Shop::any().await;
+    let shop = ReceiptShop::any().await;
     for (key, layer, has_committed, starts) in [
         ("ruled-out", shop.layer().resumable(), false, true),
         ("committed", shop.layer().resumable(), true, false),
@@ -130,7 +130,7 @@ async fn a_resumable_step_after_a_skipped_commit_starts_only_once_that_commit_is
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_commit_stays_valid_if_only_a_repeat_of_its_call_uses_the_transaction_of_the_run() {
-    let shop = Shop::any().await;
+    let shop = ReceiptShop::any().await;
     let own = shop.clone();
     let handler = async move |attempt: Attempt| {
         commit_late(&own, "k", lose_statement(&attempt).await).await.unwrap();
@@ -146,7 +146,7 @@ async fn a_late_commit_stays_valid_if_only_a_repeat_of_its_call_uses_the_transac
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_failure_the_retry_finds_the_late_commit() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         for (key, outcome) in [("500", None), ("503", Some(Outcome::NothingDone))] {
             let (status, late) = respond_in_doubt(shop.layer(), key, outcome).await;
             commit_late(&shop, key, late).await.unwrap();
@@ -169,7 +169,7 @@ async fn a_commit_that_arrives_after_the_step_around_it_has_finished_does_not_bl
         attempt.step("mail", async |_| Ok::<_, ()>(())).await.unwrap();
         Ok(())
     }
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let key = Once::from(shop.layer()).key("orders", "k");
         let Err(OnceError::Failed(late)) = key.clone().run(order).await else { panic!("the first attempt fails") };
         commit_late(&shop, "k", late).await.unwrap();
@@ -179,8 +179,8 @@ async fn a_commit_that_arrives_after_the_step_around_it_has_finished_does_not_bl
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_that_arrives_before_the_response_replaces_it() {
-    for shop in Shop::each().await {
-        let refuse = async |shop: Shop, attempt: Attempt| {
+    for shop in ReceiptShop::each().await {
+        let refuse = async |shop: ReceiptShop, attempt: Attempt| {
             commit_late(&shop, "k", lose_statement(&attempt).await).await.unwrap();
             StatusCode::GONE
         };
@@ -192,7 +192,7 @@ async fn a_commit_that_arrives_before_the_response_replaces_it() {
 #[tokio::test]
 async fn while_the_commit_stays_unknown_the_client_is_asked_to_retry() {
     const STORE_TIMEOUT: Duration = Duration::from_secs(3);
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let own = shop.clone();
         let (hold, held) = oneshot::channel();
         let once = Once::from(layer(shop.store.clone()).store_timeout(STORE_TIMEOUT));
@@ -214,7 +214,7 @@ async fn while_the_commit_stays_unknown_the_client_is_asked_to_retry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_transaction_of_the_run_commits_once_the_other_can_no_longer() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let once = Once::transactional(shop.store.clone()).store_timeout(PATIENCE);
         let (pool, late) = (shop.pool.clone(), Arc::new(Mutex::new(None)));
         let sent = late.clone();
@@ -234,7 +234,7 @@ async fn the_transaction_of_the_run_commits_once_the_other_can_no_longer() {
 
 #[tokio::test]
 async fn a_receipt_that_overrides_an_error_is_logged() {
-    let shop = Shop::any().await;
+    let shop = ReceiptShop::any().await;
     let (log, _guard) = Log::start();
     shop.post("quiet", charge).await;
     assert!(log.events("commit_despite_error", &[]).is_empty());
@@ -248,10 +248,10 @@ async fn a_receipt_that_overrides_an_error_is_logged() {
 /// A handler that decides within a step, and the same handler without that step. The seat is free from the second attempt on.
 #[tokio::test]
 async fn no_transaction_commits_after_its_refund_whether_or_not_a_step_keeps_the_decision() {
-    let shop = Shop::any().await;
+    let shop = ReceiptShop::any().await;
     // An attempt whose transaction was rejected has no final response.
     for (key, retry) in [("decided", 410), ("undecided", 503)] {
-        let handler = move |shop: Shop, attempt: Attempt| async move {
+        let handler = move |shop: ReceiptShop, attempt: Attempt| async move {
             let book = async {
                 if attempt.is_rerun() {
                     let charged = attempt.commit_once("charge", |receipt| shop.charge(key, receipt)).await;

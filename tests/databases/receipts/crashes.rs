@@ -20,14 +20,14 @@ use tower_idempotency::{
 };
 use uuid::Uuid;
 
-use super::app::{Shop, layer};
+use super::app::{ReceiptShop, layer};
 
 const STORE: &str = "TEST_RECEIPTS_STORE";
 
 #[cfg(feature = "sqlite")]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_crash_test_passes_a_receipt_and_fails_a_step_around_the_same_transaction() {
-    async fn pay(shop: Shop, attempt: Attempt, has_receipt: bool) -> Result<(), StepError<sqlx::Error>> {
+    async fn pay(shop: ReceiptShop, attempt: Attempt, has_receipt: bool) -> Result<(), StepError<sqlx::Error>> {
         if has_receipt {
             attempt.commit_once("charge", |receipt| shop.charge("k", receipt)).await.map(drop)
         } else {
@@ -36,10 +36,10 @@ async fn the_crash_test_passes_a_receipt_and_fails_a_step_around_the_same_transa
     }
     for has_receipt in [true, false] {
         let report = crash::test_async(async |process| {
-            let shop = Shop::on(Kind::Sqlite).await;
+            let shop = ReceiptShop::on(Kind::Sqlite).await;
             let url = shop.url.clone();
             let send = move || {
-                let shop = Shop::open(&url);
+                let shop = ReceiptShop::open(&url);
                 let once = Once::from(layer(process.watch(shop.store.clone())));
                 async move { once.key("", "k").run(move |attempt| pay(shop, attempt, has_receipt)).await.is_ok() }
             };
@@ -58,7 +58,7 @@ fn size() -> (i64, i64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn under_kill_9_no_transaction_is_repeated_or_lost() {
     let (keys, kills) = size();
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let count = async |what| shop.pool.number(&format!("select count(*) from idempotency_keys where {what}")).await;
         let reach = async |goal| {
             until("the workers make progress", async || (count("status = 'COMPLETED'").await >= goal).then_some(()))
@@ -90,7 +90,7 @@ async fn under_kill_9_no_transaction_is_repeated_or_lost() {
 struct Worker(Child);
 
 impl Worker {
-    fn start(shop: &Shop) -> Self {
+    fn start(shop: &ReceiptShop) -> Self {
         let mut command = support::process::command("receipts::crashes::work");
         command.env(STORE, &shop.url);
         Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap())
@@ -108,7 +108,7 @@ impl Drop for Worker {
 #[tokio::test]
 #[ignore = "a process of the test above"]
 async fn work() {
-    let shop = Shop::open(&env::var(STORE).expect("the test above names the store"));
+    let shop = ReceiptShop::open(&env::var(STORE).expect("the test above names the store"));
     thread::spawn(|| {
         let _ = io::stdin().read(&mut [0]);
         process::exit(0);
@@ -128,7 +128,7 @@ async fn work() {
     }
 }
 
-async fn transfer(shop: Shop, attempt: Attempt) -> Result<[String; 2], StepError<sqlx::Error>> {
+async fn transfer(shop: ReceiptShop, attempt: Attempt) -> Result<[String; 2], StepError<sqlx::Error>> {
     let [debit, credit] = [(); 2].map(|()| Uuid::new_v4().to_string());
     Ok([
         attempt.commit_once("debit", |receipt| shop.charge(&debit, receipt)).await?,

@@ -5,22 +5,22 @@ use std::time::Duration;
 use support::calls::{claim, claimed, completed, id};
 use tower_idempotency::store::{Claimed, Lease, Token};
 
-use super::app::Shop;
+use super::app::ReceiptShop;
 
 const EXPIRED: Lease = Lease { term: Duration::ZERO, unsettled: Duration::ZERO };
 
-pub(super) async fn take_over(shop: &Shop, key: &str, old: Token) -> Option<Token> {
+pub(super) async fn take_over(shop: &ReceiptShop, key: &str, old: Token) -> Option<Token> {
     let claim = claim().replacing(old);
     matches!(shop.store.claim(&id(key), &claim).await, Ok(Claimed::Acquired { .. })).then_some(claim.token)
 }
 
-pub(super) async fn count(shop: &Shop, key: &str, token: Token) -> Option<usize> {
+pub(super) async fn count(shop: &ReceiptShop, key: &str, token: Token) -> Option<usize> {
     shop.store.receipts(&id(key), token).await.unwrap().map(|receipts| receipts.len())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_statement_needs_a_live_record_its_token_and_a_new_name() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let old = claimed(&shop.store, "k").await;
         assert!(shop.prepare("k", Token::random()).await.is_err() && shop.prepare("absent", old).await.is_err());
         shop.prepare("k", old).await.unwrap().commit().await.unwrap();
@@ -39,7 +39,7 @@ async fn the_statement_needs_a_live_record_its_token_and_a_new_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_that_is_used_again_has_no_receipts_and_a_purge_leaves_none() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         for _ in 0..2 {
             let token = claimed(&shop.store, "k").await;
             assert_eq!(count(&shop, "k", token).await, Some(0));

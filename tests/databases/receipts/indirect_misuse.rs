@@ -3,7 +3,7 @@
 use support::sockets::Runs;
 use tower_idempotency::{Attempt, IdempotencyLayer, Receipt};
 
-use super::app::{PATIENCE, Shop, send};
+use super::app::{PATIENCE, ReceiptShop, send};
 
 /// Asks for the run's transaction. That counts as a use, and unlike a write it takes no lock on SQLite.
 async fn reach_transaction(attempt: Attempt) -> Result<(), ()> {
@@ -12,7 +12,7 @@ async fn reach_transaction(attempt: Attempt) -> Result<(), ()> {
 
 #[tokio::test]
 async fn a_commit_writes_nothing_if_a_task_or_a_step_within_it_has_used_the_transaction_of_the_run() {
-    let shop = Shop::any().await;
+    let shop = ReceiptShop::any().await;
     let commits = Runs::default();
     for (within, status) in [("nothing", 200), ("task", 503), ("step", 503)] {
         let layer = IdempotencyLayer::transactional(shop.store.clone()).store_timeout(PATIENCE);

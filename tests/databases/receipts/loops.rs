@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use support::calls::id;
 use tower_idempotency::{Attempt, MemoryStore, Once, OnceError, StepError};
 
-use super::app::Shop;
+use super::app::ReceiptShop;
 
 type Refunded = Arc<Mutex<Vec<u32>>>;
 type Stepped = Result<(), StepError<String>>;
@@ -94,7 +94,7 @@ async fn a_loop_over_what_is_still_open_does_not_outgrow_its_clash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_receipt_remembers_its_item_without_any_other_write() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         for line in ["1", "2"] {
             let own = shop.clone();
             let is_done = deliver(&Once::from(shop.layer()), async move |attempt| {
@@ -116,7 +116,7 @@ async fn a_receipt_remembers_its_item_without_any_other_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_attempt_takes_the_items_with_receipts_in_any_order_and_may_leave_some_out() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         for (lines, is_last) in [(&["a", "b"][..], false), (&["c", "b", "d"], true)] {
             let own = shop.clone();
             let once = Once::from(shop.layer());
@@ -133,7 +133,7 @@ async fn a_later_attempt_takes_the_items_with_receipts_in_any_order_and_may_leav
 }
 
 /// Each makes its statement before it has a connection, so none knows of the commit of another.
-async fn commit_many(shop: &Shop, key: &str, count: usize, is_joined: bool) {
+async fn commit_many(shop: &ReceiptShop, key: &str, count: usize, is_joined: bool) {
     let own = shop.clone();
     let ran = Once::from(shop.layer()).key("tenant", key).run(async move |attempt| {
         let commit = async |number: usize| {
@@ -159,7 +159,7 @@ async fn commit_many(shop: &Shop, key: &str, count: usize, is_joined: bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn joined_receipts_take_about_as_much_room_as_a_sequence_and_the_next_attempt_finds_them() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let mut bytes = Vec::new();
         for (key, is_joined) in [("sequence", false), ("joined", true)] {
             commit_many(&shop, key, 40, is_joined).await;

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use http::{Extensions, StatusCode};
 use tower_idempotency::{Attempt, IdempotencyLayer, MemoryStore, Once, Outcome, Scope};
 
-use super::app::{PATIENCE, Shop, send};
+use super::app::{PATIENCE, ReceiptShop, send};
 
-async fn write(shop: Shop, attempt: Attempt) -> Result<(), String> {
+async fn write(shop: ReceiptShop, attempt: Attempt) -> Result<(), String> {
     let mut extensions = Extensions::new();
     extensions.insert(attempt);
     shop.pool.write(&extensions, "insert into charges values ('nested')").await.map_err(|error| error.to_string())
 }
 
 /// Returns whether the nested part has reported a success.
-async fn nest(within: &str, shop: Shop, attempt: Attempt, once: Once) -> bool {
+async fn nest(within: &str, shop: ReceiptShop, attempt: Attempt, once: Once) -> bool {
     let (key, write) = (once.key("nested", within), write(shop.clone(), attempt.clone()));
     match within {
         "item" => attempt.item("payout", |_| write).await.is_ok(),
@@ -46,7 +46,7 @@ async fn nest(within: &str, shop: Shop, attempt: Attempt, once: Once) -> bool {
 }
 
 /// The first attempt fails after the nested part. The later ones respond with 201, whatever that part says.
-async fn three_attempts(shop: &Shop, within: &'static str) -> [u16; 3] {
+async fn three_attempts(shop: &ReceiptShop, within: &'static str) -> [u16; 3] {
     let (once, mut statuses) = (Once::new(MemoryStore::new()), [0; 3]);
     let layer = IdempotencyLayer::transactional(shop.store.clone()).scope(|_| Some(Scope::new("tenant")));
     for status in &mut statuses {
@@ -69,7 +69,7 @@ async fn three_attempts(shop: &Shop, within: &'static str) -> [u16; 3] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn within_an_item_the_write_runs_again() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         assert_eq!(three_attempts(&shop, "item").await, [503, 201, 201]);
         assert_eq!(shop.charges().await, ["nested"]);
     }
@@ -77,7 +77,7 @@ async fn within_an_item_the_write_runs_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn within_anything_that_outlives_the_rollback_it_is_refused_in_every_attempt() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         for within in ["once", "spawned-once", "task-in-once", "step-in-once", "layer", "receipt"] {
             assert_eq!(three_attempts(&shop, within).await, [503; 3], "{within}");
         }
@@ -87,7 +87,7 @@ async fn within_anything_that_outlives_the_rollback_it_is_refused_in_every_attem
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_nested_once_that_leaves_the_transaction_alone_runs_beside_it() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let (outer, own) = (Once::transactional(shop.store.clone()).store_timeout(PATIENCE), shop.clone());
         let ran = outer.key("tenant", "k").run(async move |attempt| {
             let inner = Once::new(MemoryStore::new()).key("mail", "k").run(async |_| {

@@ -6,11 +6,11 @@ use support::{
 };
 use tower_idempotency::{EncryptedStore, EncryptionKeys, Settled, Store, store::Fenced};
 
-use super::app::{Shop, charge, charge_and_fail, layer, send};
+use super::app::{ReceiptShop, charge, charge_and_fail, layer, send};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erasing_and_forgetting_remove_receipts_without_a_right_on_them() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let is_file = shop.url.starts_with("sqlite");
         let clerk = if is_file { shop.clone() } else { shop.clerk().await.0 };
         for key in ["erased", "forgotten", "other"] {
@@ -34,7 +34,7 @@ async fn erasing_and_forgetting_remove_receipts_without_a_right_on_them() {
 #[cfg(feature = "sqlite")]
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_receipts_keep_their_names_and_can_be_read() {
-    let shop = Shop::on(Kind::Sqlite).await;
+    let shop = ReceiptShop::on(Kind::Sqlite).await;
     let store = EncryptedStore::new(shop.store.clone(), EncryptionKeys::new(1, [7; 32]));
     let (first, retry) = (shop.clone(), shop.clone());
     send(layer(store.clone()), "k", move |attempt| charge_and_fail(first.clone(), attempt)).await;

@@ -9,16 +9,16 @@ use support::{
 };
 use tower_idempotency::PostgresStore;
 
-use super::app::{Shop, charge, charge_and_fail};
+use super::app::{ReceiptShop, charge, charge_and_fail};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn receipts_work_behind_pgbouncer_in_transaction_mode() {
     let database = Server::shared().database().await;
     let pooler = PgBouncer::start(&database);
-    let direct = Shop::create(database.url().to_owned(), database).await;
+    let direct = ReceiptShop::create(database.url().to_owned(), database).await;
     let store = PostgresStore::connect(pooler.url()).await.unwrap().without_prepared_statements();
     store.migrate_receipts().await.unwrap();
-    let mut shop = Shop::open(pooler.url());
+    let mut shop = ReceiptShop::open(pooler.url());
     shop.store = Arc::new(store);
     let keys = ["a", "b", "c", "d", "e", "f"];
     assert_eq!(join_all(keys.map(|key| shop.post(key, charge_and_fail))).await, [503; 6]);

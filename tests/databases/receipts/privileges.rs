@@ -10,7 +10,7 @@ use tower_idempotency::{
 };
 
 use super::{
-    app::{Shop, layer},
+    app::{ReceiptShop, layer},
     sessions::REPLICA,
     setup::{pay, says},
 };
@@ -24,7 +24,7 @@ fn assert_lacks_select(error: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_that_may_not_read_receipts_frees_no_key_that_has_one() {
-    for shop in Shop::servers().await {
+    for shop in ReceiptShop::servers().await {
         let ((clerk, account), token) = (shop.clerk().await, claimed(&shop.store, "k").await);
         shop.prepare("k", token).await.unwrap().commit().await.unwrap();
         shop.end_lease("k").await;
@@ -47,7 +47,7 @@ async fn a_store_that_may_not_read_receipts_frees_no_key_that_has_one() {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_receipts_the_rights_on_the_records_are_enough() {
     for kind in SERVERS {
-        let shop = Shop::without_receipts(*kind).await;
+        let shop = ReceiptShop::without_receipts(*kind).await;
         let store = shop.clerk().await.0.store;
         store.check().await.unwrap();
         let (token, done) = (claimed(&store, "k").await, claimed(&store, "done").await);
@@ -64,7 +64,7 @@ async fn without_receipts_the_rights_on_the_records_are_enough() {
 #[cfg(feature = "postgres")]
 #[tokio::test(flavor = "multi_thread")]
 async fn check_on_postgres_fails_if_row_security_hides_receipts_or_foreign_keys_are_off() {
-    let shop = Shop::on(Kind::Postgres).await;
+    let shop = ReceiptShop::on(Kind::Postgres).await;
     let (clerk, account) = shop.clerk().await;
     let table = "idempotency_keys_receipts";
     shop.pool
@@ -74,20 +74,20 @@ async fn check_on_postgres_fails_if_row_security_hides_receipts_or_foreign_keys_
     shop.pool.run(&format!("create policy everything on {table} to {account} using (true)")).await;
     clerk.store.check().await.unwrap();
     shop.pool.run(&format!("alter role {account} {REPLICA}")).await;
-    let refused = told(&Shop::open(&clerk.url).store.check().await.unwrap_err());
+    let refused = told(&ReceiptShop::open(&clerk.url).store.check().await.unwrap_err());
     assert!(refused.contains("session_replication_role"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_right_is_named_and_the_documented_ones_are_enough() {
-    for shop in Shop::servers().await {
+    for shop in ReceiptShop::servers().await {
         let ((scheme, rest), user) = (shop.url.split_once("://").unwrap(), format!("clerk{}", fastrand::u64(..)));
         let account = if scheme == "mysql" { format!("{user}@'127.0.0.1'") } else { user.clone() };
         let grant = async |what| shop.pool.run(&format!("grant {what} to {account}")).await;
         shop.pool.run(&format!("create user {account}")).await;
         grant("insert on charges").await;
         grant("select on idempotency_keys").await;
-        let clerk = Shop::open(&format!("{scheme}://{user}@{}", rest.split_once('@').unwrap().1));
+        let clerk = ReceiptShop::open(&format!("{scheme}://{user}@{}", rest.split_once('@').unwrap().1));
         says(pay(shop.store.clone(), &clerk).await, "denied");
         grant("insert on idempotency_keys_receipts").await;
         assert_eq!(pay(shop.store.clone(), &clerk).await, "paid");
@@ -103,7 +103,7 @@ async fn a_missing_right_is_named_and_the_documented_ones_are_enough() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn check_fails_for_a_user_without_any_right_on_the_receipts() {
-    for shop in Shop::servers().await {
+    for shop in ReceiptShop::servers().await {
         assert_lacks_select(&told(&shop.clerk().await.0.store.check().await.unwrap_err()));
         shop.pool.run("drop table idempotency_keys_receipts").await;
         shop.pool.store().migrate().await.unwrap();

@@ -10,21 +10,21 @@ use support::{
 use tokio::sync::oneshot;
 use tower_idempotency::{Attempt, KeyStatus, Once, listing};
 
-use super::app::{PATIENCE, Shop};
+use super::app::{PATIENCE, ReceiptShop};
 
-fn instance(shop: &Shop) -> Once {
+fn instance(shop: &ReceiptShop) -> Once {
     let once = Once::new(shop.store.clone()).store_timeout(PATIENCE).lease(Duration::from_secs(1));
     once.recover("orders", async |attempt| Ok(attempt.step_result::<String>("debit").await?))
 }
 
 #[tokio::test]
 async fn a_crash_after_a_receipt_is_recovered() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let (url, (committed, is_committed)) = (shop.url.clone(), oneshot::channel());
         // The end of its runtime is the crash.
         let crashed = tokio::task::spawn_blocking(move || {
             tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-                let shop = Shop::open(&url);
+                let shop = ReceiptShop::open(&url);
                 tokio::spawn(instance(&shop).key("orders", "k").run(async move |attempt: Attempt| {
                     attempt.commit_once("debit", |receipt| shop.charge("anna", receipt)).await.unwrap();
                     committed.send(()).unwrap();
@@ -46,7 +46,7 @@ async fn a_crash_after_a_receipt_is_recovered() {
 /// A crash after the receipt leaves the record as it is then, and the search reads only such records without delay.
 #[tokio::test]
 async fn the_record_stands_out_in_the_index_before_its_first_receipt_commits() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let in_sixty_years = match shop.pool.kind() {
             Kind::MySql => "utc_timestamp() + interval 60 year",
             Kind::Postgres => "now() + interval '60 years'",
@@ -72,7 +72,7 @@ async fn the_record_stands_out_in_the_index_before_its_first_receipt_commits() {
 
 #[tokio::test]
 async fn the_warning_speaks_of_a_charge_only_if_there_is_a_step_besides_receipts() {
-    let shop = Shop::any().await;
+    let shop = ReceiptShop::any().await;
     let (log, _guard) = Log::start();
     let once = Once::new(shop.store.clone()).recommended().store_timeout(PATIENCE);
     let once = once.recover_after(Duration::from_millis(100));
@@ -97,7 +97,7 @@ async fn the_warning_speaks_of_a_charge_only_if_there_is_a_step_besides_receipts
 
 #[tokio::test]
 async fn the_warning_is_repeated_at_once_if_a_retry_adds_a_step_to_overdue_commits() {
-    let shop = Shop::any().await;
+    let shop = ReceiptShop::any().await;
     let (log, _guard) = Log::start();
     let once = Once::new(shop.store.clone()).recommended().store_timeout(PATIENCE);
     let once = once.recover_after(Duration::from_millis(100));

@@ -11,12 +11,12 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use super::app::{Shop, layer, send};
+use super::app::{ReceiptShop, layer, send};
 
 type Seat = Result<(), String>;
 
 /// Writes, and then commits whatever the result is, as a function for all transactions of a service may.
-async fn commit_any(shop: &Shop, receipt: Receipt<Seat>, result: Seat) -> sqlx::Result<Seat> {
+async fn commit_any(shop: &ReceiptShop, receipt: Receipt<Seat>, result: Seat) -> sqlx::Result<Seat> {
     let mut tx = shop.begin("ticket").await?;
     tx.execute(receipt.statement(&result)).await?;
     tx.commit().await.and(Ok(result))
@@ -24,7 +24,7 @@ async fn commit_any(shop: &Shop, receipt: Receipt<Seat>, result: Seat) -> sqlx::
 
 #[tokio::test]
 async fn the_receipt_of_a_refusal_lets_no_write_commit() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let (own, transactions, refunds) = (shop.clone(), Runs::default(), Runs::default());
         let (own_transactions, own_refunds) = (transactions.clone(), refunds.clone());
         let handler = move |attempt: Attempt| {
@@ -46,9 +46,9 @@ async fn the_receipt_of_a_refusal_lets_no_write_commit() {
 /// A plain handler may record a declined payment in this way.
 #[tokio::test]
 async fn outside_of_resumable_work_the_writes_of_a_refusal_commit_with_a_warning() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let (log, _guard) = Log::start();
-        let handler = async |shop: Shop, attempt: Attempt| {
+        let handler = async |shop: ReceiptShop, attempt: Attempt| {
             let seat = attempt.commit_once("book", |receipt| commit_any(&shop, receipt, Err("declined".into()))).await;
             assert_eq!(seat.unwrap(), Err("declined".to_owned()));
         };
@@ -59,7 +59,7 @@ async fn outside_of_resumable_work_the_writes_of_a_refusal_commit_with_a_warning
 
 #[tokio::test]
 async fn a_refusal_that_the_store_has_not_confirmed_is_not_sent_over_a_step() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let store = Arc::new(Faulty::new(shop.store.clone()));
         store.fail_next(Operation::Complete, Fault::BeforeEffect);
         let handler = async |attempt: Attempt| {
@@ -74,7 +74,7 @@ async fn a_refusal_that_the_store_has_not_confirmed_is_not_sent_over_a_step() {
 
 #[tokio::test]
 async fn a_commit_that_fails_beside_a_loop_succeeds_in_the_retry() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         for (key, set_up) in [("a", IdempotencyLayer::recommended as fn(_) -> _), ("b", IdempotencyLayer::resumable)] {
             let own = shop.clone();
             let handler = move |attempt: Attempt| {
@@ -117,7 +117,7 @@ async fn a_commit_that_fails_beside_a_loop_succeeds_in_the_retry() {
 
 #[tokio::test]
 async fn a_run_without_a_record_charges_nothing_that_it_could_not_book() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let (store, charges) = (Arc::new(Faulty::new(shop.store.clone())), Runs::default());
         store.fail_next(Operation::Claim, Fault::BeforeEffect);
         let own = charges.clone();

@@ -8,10 +8,10 @@ use tower_idempotency::{
     testing::{Faulty, Operation},
 };
 
-use super::app::{Shop, charge, layer, send};
+use super::app::{ReceiptShop, charge, layer, send};
 
 /// Does what its key says.
-async fn handle(shop: Shop, attempt: Attempt) -> (Outcome, ()) {
+async fn handle(shop: ReceiptShop, attempt: Attempt) -> (Outcome, ()) {
     match attempt.key().as_str() {
         "rerun" if !attempt.is_rerun() => return (Outcome::Interrupted, ()),
         "after-step" => attempt.step("reserve", async |_| Ok::<_, ()>(())).await.unwrap(),
@@ -27,7 +27,7 @@ async fn handle(shop: Shop, attempt: Attempt) -> (Outcome, ()) {
 
 #[tokio::test]
 async fn only_the_first_commit_that_follows_no_step_and_no_takeover_costs_a_renewal() {
-    let shop = Shop::any().await;
+    let shop = ReceiptShop::any().await;
     assert!(shop.store.keeps_receipts().await.unwrap());
     // A step costs two renewals, and an interruption one.
     for requests in

@@ -11,7 +11,7 @@ use tower_idempotency::{
     store::{Fenced, Lease, RecordId, Token},
 };
 
-use super::app::Shop;
+use super::app::ReceiptShop;
 
 const EXPIRED: Lease = Lease { term: Duration::ZERO, unsettled: Duration::ZERO };
 
@@ -53,12 +53,12 @@ fn settings(kind: Kind) -> &'static [&'static str] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_statement_fences_or_refuses_under_any_setting_of_its_session() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let (kind, store) = (shop.pool.kind(), &shop.store);
         assert!(store.keeps_receipts().await.unwrap());
         for (at, setting) in settings(kind).iter().enumerate() {
             // Used by one transaction at a time, and not by the store.
-            let application = Shop::open(&shop.url).pool.single();
+            let application = ReceiptShop::open(&shop.url).pool.single();
             application.run(setting).await;
             let commits = async |id: &RecordId, token, name: &str| {
                 let begin = match kind {
@@ -93,7 +93,7 @@ async fn the_statement_fences_or_refuses_under_any_setting_of_its_session() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_of_an_expired_key_removes_its_receipts() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         for is_completed in [false, true, false] {
             let token = claimed(&shop.store, "k").await;
             assert_eq!(shop.count_receipts().await, 0);
@@ -114,7 +114,7 @@ async fn a_store_on_mysql_reads_and_removes_all_receipts_under_the_settings_of_i
     use sqlx::{AssertSqlSafe, mysql::MySqlPoolOptions};
     use tower_idempotency::MySqlStore;
 
-    let shop = Shop::on(Kind::MySql).await;
+    let shop = ReceiptShop::on(Kind::MySql).await;
     let pool = MySqlPoolOptions::new().after_connect(|connection, _| {
         let set = AssertSqlSafe("set sql_select_limit = 1, foreign_key_checks = 0, unique_checks = 0");
         Box::pin(async move { sqlx::raw_sql(set).execute(connection).await.map(drop) })

@@ -16,7 +16,7 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use super::app::{Shop, layer, send};
+use super::app::{ReceiptShop, layer, send};
 
 /// Runs one transaction, and returns its result or the text of its error.
 async fn run<F>(store: impl Store, work: impl FnOnce(Receipt<String>) -> F + Send + 'static) -> String
@@ -34,7 +34,7 @@ where
     }
 }
 
-pub(super) async fn pay(store: impl Store, shop: &Shop) -> String {
+pub(super) async fn pay(store: impl Store, shop: &ReceiptShop) -> String {
     let shop = shop.clone();
     run(store, async move |receipt| shop.charge("paid", receipt).await).await
 }
@@ -47,7 +47,7 @@ pub(super) fn says(text: String, words: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_table_for_receipts_nothing_runs_until_the_migration() {
     for kind in KINDS {
-        let shop = Shop::without_receipts(*kind).await;
+        let shop = ReceiptShop::without_receipts(*kind).await;
         says(pay(MemoryStore::new(), &shop).await, "SQL store");
         says(pay(shop.store.clone(), &shop).await, "migrate_receipts");
         shop.pool.run("create table idempotency_keys_receipts (other int)").await;
@@ -62,7 +62,7 @@ async fn without_a_table_for_receipts_nothing_runs_until_the_migration() {
 
 #[tokio::test]
 async fn resumable_work_needs_the_table_for_receipts_for_a_step_but_not_for_a_decision() {
-    let shop = Shop::without_receipts(*KINDS.last().unwrap()).await;
+    let shop = ReceiptShop::without_receipts(*KINDS.last().unwrap()).await;
     let handler = async |attempt: Attempt| {
         attempt.decide("price", async || Ok::<_, ()>(5)).await.unwrap();
         let charged = attempt.step("charge", async |_| Ok::<_, ()>(())).await;
@@ -101,7 +101,7 @@ async fn a_store_that_rejects_receipts_is_a_configuration_error_and_an_outage_is
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_mistake_in_the_work_is_an_error_and_the_corrected_work_serves_the_key() {
-    for (shop, elsewhere) in Shop::each().await.zip(Shop::each().await) {
+    for (shop, elsewhere) in ReceiptShop::each().await.zip(ReceiptShop::each().await) {
         let store = || shop.store.clone();
         says(run(store(), async |_| Ok(String::new())).await, "`Receipt::statement`");
         says(run(store(), async |receipt| Ok(receipt.statement(&String::new()).sql)).await, "not executed");
@@ -136,7 +136,7 @@ async fn each_mistake_in_the_work_is_an_error_and_the_corrected_work_serves_the_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn receipts_are_encrypted_and_pass_through_the_cache() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let wrapped =
             |key| CachedStore::new(EncryptedStore::new(shop.store.clone(), EncryptionKeys::new(1, [key; 32])));
         let unread = Faulty::new(wrapped(1));
@@ -158,7 +158,7 @@ async fn a_store_opens_from_a_url_or_says_why_not() {
     use support::postgres::Server;
     use tower_idempotency::{MySqlStore, PostgresStore};
 
-    for shop in Shop::servers().await {
+    for shop in ReceiptShop::servers().await {
         let (store, error): (Arc<dyn Store>, _) =
             match (MySqlStore::connect(&shop.url).await, PostgresStore::connect(&shop.url).await) {
                 (Ok(store), Err(error)) => (Arc::new(store), error),

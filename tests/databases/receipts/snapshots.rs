@@ -7,14 +7,14 @@ use support::{
 use tower_idempotency::{Settled, store::Fenced};
 
 use super::{
-    app::{Shop, Transaction},
+    app::{ReceiptShop, Transaction},
     fencing::{count, take_over},
 };
 
 const LEVELS: [&str; 3] = ["read committed", "repeatable read", "serializable"];
 
 /// Begins a transaction that has its snapshot. On MySQL, it has the settings that are hardest for a receipt.
-async fn snapshot(shop: &Shop, level: &str) -> Box<dyn Transaction> {
+async fn snapshot(shop: &ReceiptShop, level: &str) -> Box<dyn Transaction> {
     let begin = if shop.pool.kind() == Kind::MySql {
         let has_snapshots = !shop.pool.column("show variables like 'innodb_snapshot_isolation'", 0).await.is_empty();
         let snapshots = if has_snapshots { ", innodb_snapshot_isolation = on" } else { "" };
@@ -27,12 +27,12 @@ async fn snapshot(shop: &Shop, level: &str) -> Box<dyn Transaction> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_transaction_commits_after_a_renewal_at_each_isolation_level() {
-    for created in Shop::servers().await {
+    for created in ReceiptShop::servers().await {
         if created.pool.kind() == Kind::Postgres {
             let name = created.pool.text("select current_database()").await;
             created.pool.run(&format!("alter database {name} set default_transaction_isolation = serializable")).await;
         }
-        let shop = Shop::open(&created.url);
+        let shop = ReceiptShop::open(&created.url);
         for level in LEVELS {
             let (token, mut tx) = (claimed(&shop.store, level).await, snapshot(&shop, level).await);
             assert_eq!(shop.store.renew(&id(level), token, LONG, None).await.unwrap(), Fenced::Applied);
@@ -46,7 +46,7 @@ async fn a_slow_transaction_commits_after_a_renewal_at_each_isolation_level() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_shows_the_old_token_cannot_add_a_receipt() {
-    for shop in Shop::servers().await {
+    for shop in ReceiptShop::servers().await {
         for level in LEVELS {
             let (old, mut tx) = (claimed(&shop.store, level).await, snapshot(&shop, level).await);
             shop.end_lease(level).await;
@@ -58,7 +58,7 @@ async fn a_snapshot_that_shows_the_old_token_cannot_add_a_receipt() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_from_before_a_new_token_cannot_add_a_receipt() {
-    for shop in Shop::servers().await {
+    for shop in ReceiptShop::servers().await {
         for level in LEVELS {
             let (old, mut tx) = (claimed(&shop.store, level).await, snapshot(&shop, level).await);
             assert_eq!(shop.store.replace_token(&id(level), &claim().replacing(old)).await.unwrap(), Fenced::Applied);
@@ -69,7 +69,7 @@ async fn a_snapshot_from_before_a_new_token_cannot_add_a_receipt() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_from_before_the_completion_cannot_repeat_a_receipt() {
-    for shop in Shop::servers().await {
+    for shop in ReceiptShop::servers().await {
         let (token, mut late) = (claimed(&shop.store, "k").await, snapshot(&shop, "repeatable read").await);
         shop.prepare("k", token).await.unwrap().commit().await.unwrap();
         completed(&shop.store, "k", token, "paid").await;
@@ -80,7 +80,7 @@ async fn a_snapshot_from_before_the_completion_cannot_repeat_a_receipt() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_under_way_holds_off_a_takeover_and_a_release_but_no_other_key() {
-    futures_util::future::join_all(Shop::servers().await.map(async |shop| {
+    futures_util::future::join_all(ReceiptShop::servers().await.map(async |shop| {
         let (old, other) = (claimed(&shop.store, "k").await, claimed(&shop.store, "j").await);
         shop.end_lease("k").await;
         let tx = shop.prepare("k", old).await.unwrap();

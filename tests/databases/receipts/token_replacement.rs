@@ -9,11 +9,11 @@ use tower_idempotency::{
     testing::{Fault, Faulty, Operation},
 };
 
-use super::app::{PATIENCE, Shop, layer, send};
+use super::app::{PATIENCE, ReceiptShop, layer, send};
 
 #[tokio::test]
 async fn a_failed_replacement_is_repeated_only_within_the_store_timeout() {
-    let shop = Shop::any().await;
+    let shop = ReceiptShop::any().await;
     for (key, fault, status) in [("fails", Fault::BeforeEffect, 200), ("hangs", Fault::HangBefore, 503)] {
         let store = Arc::new(Faulty::new(shop.store.clone()));
         let own = Arc::clone(&store);

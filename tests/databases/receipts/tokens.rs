@@ -14,15 +14,15 @@ use tower_idempotency::{
     testing::Faulty,
 };
 
-use super::app::Shop;
+use super::app::ReceiptShop;
 
-fn wrapped(shop: &Shop) -> impl Store {
+fn wrapped(shop: &ReceiptShop) -> impl Store {
     Faulty::new(CachedStore::new(EncryptedStore::new(shop.store.clone(), EncryptionKeys::new(1, [1; 32]))))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_of_many_calls_finds_only_its_own_receipt() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let (store, id, name) = (wrapped(&shop), id("k"), |number: u128| format!("{:032x}", number << 121));
         let (token, mut tx) = (claimed(&store, "k").await, shop.begin("k").await.unwrap());
         assert!(store.keeps_receipts().await.unwrap());
@@ -76,14 +76,14 @@ async fn replace_twice(store: &impl Store) -> u32 {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_token_keeps_the_steps_and_on_sql_the_attempt() {
     assert_eq!(replace_twice(&MemoryStore::new()).await, 3);
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         assert_eq!(replace_twice(&wrapped(&shop)).await, 1);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_token_waits_for_a_commit_and_delays_no_other_key() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let (old, other) = (claimed(&shop.store, "k").await, claimed(&shop.store, "j").await);
         let (tx, new, key) = (shop.prepare("k", old).await.unwrap(), claim().replacing(old), id("k"));
         // More calls than the store has connections.

@@ -4,13 +4,13 @@ use http::StatusCode;
 use support::log::Log;
 use tower_idempotency::{Attempt, StepError};
 
-use super::app::{Shop, send};
+use super::app::{ReceiptShop, send};
 
 const FAILED: StatusCode = StatusCode::INTERNAL_SERVER_ERROR;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_wallet_is_not_debited_over_a_charge() {
-    let check = async |shop: &Shop, key: &'static str| {
+    let check = async |shop: &ReceiptShop, key: &'static str| {
         let own = shop.clone();
         let handler = move |attempt: Attempt| {
             let shop = own.clone();
@@ -40,7 +40,7 @@ async fn the_wallet_is_not_debited_over_a_charge() {
             assert_eq!(send(shop.layer().recommended(), key, handler.clone()).await, 500);
         }
     };
-    let shops = Vec::from_iter(Shop::each().await);
+    let shops = Vec::from_iter(ReceiptShop::each().await);
     let keys = ["unfinished", "finished", "failed-before", "item"];
     futures_util::future::join_all(shops.iter().flat_map(|shop| keys.map(|key| check(shop, key)))).await;
     for shop in shops {
@@ -50,7 +50,7 @@ async fn the_wallet_is_not_debited_over_a_charge() {
 
 #[tokio::test]
 async fn a_booking_that_was_refunded_can_fail_again_but_not_commit() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let own = shop.clone();
         let handler = move |attempt: Attempt| {
             let shop = own.clone();
@@ -76,8 +76,8 @@ async fn a_booking_that_was_refunded_can_fail_again_but_not_commit() {
 
 #[tokio::test]
 async fn a_failed_booking_does_not_commit_over_the_refund_of_a_later_attempt() {
-    let shop = Shop::any().await;
-    let handler = async |shop: Shop, attempt: Attempt| {
+    let shop = ReceiptShop::any().await;
+    let handler = async |shop: ReceiptShop, attempt: Attempt| {
         attempt.step("charge", async |_| Ok::<_, ()>(())).await.unwrap();
         let is_done = match attempt.number() {
             1 => attempt.commit_once("book", async |_| Err::<String, _>(())).await.is_ok(),
@@ -96,7 +96,7 @@ async fn a_failed_booking_does_not_commit_over_the_refund_of_a_later_attempt() {
 
 #[tokio::test]
 async fn a_transaction_that_has_only_failed_is_no_debt() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         let handler = async |attempt: Attempt| match attempt.is_rerun() {
             false => attempt.commit_once("book", async |_| Err::<(), _>(())).await.map_err(|_| FAILED),
             true => Err(StatusCode::UNPROCESSABLE_ENTITY),
@@ -109,7 +109,7 @@ async fn a_transaction_that_has_only_failed_is_no_debt() {
 
 #[tokio::test]
 async fn a_step_within_a_receipt_is_logged_when_it_is_saved_and_when_it_is_skipped() {
-    let ((log, _guard), shop) = (Log::start(), Shop::any().await);
+    let ((log, _guard), shop) = (Log::start(), ReceiptShop::any().await);
     let handler = async |_, attempt: Attempt| {
         let book = async |_| attempt.item("line 1", async |_| Ok(())).await.and(Err::<(), _>(StepError::Failed(())));
         attempt.commit_once("book", book).await.map_err(|_| StatusCode::SERVICE_UNAVAILABLE)
@@ -123,9 +123,9 @@ async fn a_step_within_a_receipt_is_logged_when_it_is_saved_and_when_it_is_skipp
 
 #[tokio::test]
 async fn a_receipt_is_not_repeated_after_its_table_was_emptied_under_a_live_run() {
-    for shop in Shop::each().await {
+    for shop in ReceiptShop::each().await {
         for table in ["idempotency_keys", "idempotency_keys_receipts"] {
-            let handler = move |shop: Shop, attempt: Attempt| async move {
+            let handler = move |shop: ReceiptShop, attempt: Attempt| async move {
                 let unavailable = |_| StatusCode::SERVICE_UNAVAILABLE;
                 attempt.commit_once("debit", |receipt| shop.charge("debit", receipt)).await.map_err(unavailable)?;
                 if !attempt.is_rerun() {

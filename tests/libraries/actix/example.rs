@@ -43,20 +43,20 @@ impl Database {
         query_scalar(statement).fetch_one(&self.pool).await.unwrap()
     }
 
-    async fn start(&self) -> Shop {
+    async fn start(&self) -> ActixShop {
         let mut command = Command::new(env!("CARGO_BIN_EXE_actix"));
         self.start_with(command.arg("127.0.0.1:0").env("DATABASE_URL", &self.url)).await
     }
 
-    async fn start_with(&self, command: &mut Command) -> Shop {
+    async fn start_with(&self, command: &mut Command) -> ActixShop {
         let program = Running::start_quietly(command);
         let address = program.url().trim_start_matches("http://").parse().unwrap();
         self.execute("insert into tokens values ('anna', 1, now() + '1 day') on conflict do nothing").await;
-        Shop { program, address }
+        ActixShop { program, address }
     }
 
     /// Starts a payment, and holds it between its charge and its booking until the transaction ends.
-    async fn hold_payment(&self, shop: &Shop) -> (Client, Transaction<'static, Postgres>) {
+    async fn hold_payment(&self, shop: &ActixShop) -> (Client, Transaction<'static, Postgres>) {
         let mut lock = self.pool.begin().await.unwrap();
         raw_sql("lock table bookings").execute(&mut *lock).await.unwrap();
         let client = shop.begin("anna", "k").await;
@@ -72,12 +72,13 @@ impl Database {
     }
 }
 
-struct Shop {
+/// The process of the example.
+struct ActixShop {
     program: Running,
     address: SocketAddr,
 }
 
-impl Shop {
+impl ActixShop {
     async fn begin(&self, token: &str, key: &str) -> Client {
         let headers = format!(
             "authorization: Bearer {token}\r\nidempotency-key: {key}\r\ncontent-type: application/json\r\ncontent-length: 4\r\n"

@@ -59,7 +59,7 @@ impl ResponseError for ApiError {
 
 #[actix_web::test]
 async fn each_route_replays_its_response() {
-    let shop = Shop::open().await;
+    let shop = WalletShop::open().await;
     let customer = new_customer(&shop.pool).await;
     for (path, body) in
         [("/transfers", "100"), ("/payments", ORDER), ("/checkouts", ORDER), ("/payouts", &payout(customer))]
@@ -73,7 +73,7 @@ async fn each_route_replays_its_response() {
 
 #[actix_web::test]
 async fn a_payout_without_a_key_is_rejected_in_the_error_format_of_the_service() {
-    let shop = Shop::open().await;
+    let shop = WalletShop::open().await;
     let customer = new_customer(&shop.pool).await;
     let response = shop.post(customer, "/payouts", None, &payout(customer)).await;
     let body: Value = response.body.parse().unwrap();
@@ -85,7 +85,7 @@ async fn a_payout_without_a_key_is_rejected_in_the_error_format_of_the_service()
 
 #[actix_web::test]
 async fn two_customers_with_one_key_each_get_one_payout_of_their_balance() {
-    let shop = Shop::open().await;
+    let shop = WalletShop::open().await;
     for _ in 0..2 {
         let customer = new_customer(&shop.pool).await;
         let (first, second) = tokio::join!(shop.pay_out(customer, "a"), shop.pay_out(customer, "b"));
@@ -95,7 +95,7 @@ async fn two_customers_with_one_key_each_get_one_payout_of_their_balance() {
 
 #[actix_web::test]
 async fn the_recovery_finishes_a_payment_and_a_payout_that_nobody_retries() {
-    let mut shop = Shop::open().await;
+    let mut shop = WalletShop::open().await;
     let customer = new_customer(&shop.pool).await;
     shop.gateway.ledger().fault = Some(Fault::Down);
     assert_eq!(shop.post(customer, "/payments", Some("payment"), ORDER).await.status, 503);
@@ -144,14 +144,15 @@ async fn start(database: &Database, pool: &PgPool, gateway: &Gateway) -> Server 
     })
 }
 
-struct Shop {
+/// The recipe's server, with its database and its gateway.
+struct WalletShop {
     server: Server,
     gateway: Gateway,
     pool: PgPool,
     database: Database,
 }
 
-impl Shop {
+impl WalletShop {
     async fn open() -> Self {
         let (database, pool) = create_tables().await;
         let gateway = Gateway::default();

@@ -12,13 +12,13 @@ use support::{
 use super::process::{ExampleProcess, Reply, blocked_session, send};
 
 /// The example on a database with three orders.
-struct Shop {
+struct PostgresShop {
     process: ExampleProcess,
     pool: Arc<dyn SqlPool>,
     _database: Database,
 }
 
-impl Shop {
+impl PostgresShop {
     async fn open() -> Self {
         let database = Server::shared().database().await;
         let pool: Arc<dyn SqlPool> = Arc::new(database.pool(2).await);
@@ -69,7 +69,7 @@ impl Shop {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_that_is_killed_between_its_charge_and_its_booking_is_finished_by_its_retry() {
-    let mut shop = Shop::open().await;
+    let mut shop = PostgresShop::open().await;
     shop.kill_before_booking().await;
     shop.process.restart();
     // Saves waiting for the lease.
@@ -82,7 +82,7 @@ async fn a_payment_that_is_killed_between_its_charge_and_its_booking_is_finished
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_that_nobody_retries_is_finished_at_its_first_price() {
-    let mut shop = Shop::open().await;
+    let mut shop = PostgresShop::open().await;
     shop.kill_before_booking().await;
     shop.pool.run("update orders set cents = 1").await;
     shop.pool.run("update idempotency_keys set lease_until = now() - interval '6 min'").await;
@@ -97,7 +97,7 @@ async fn a_payment_that_nobody_retries_is_finished_at_its_first_price() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_is_authenticated_once() {
-    let shop = Shop::open().await;
+    let shop = PostgresShop::open().await;
     let counting = "alter table tokens rename to own; create sequence reads;
         create view tokens as select own.* from own, (select nextval('reads')) counted where nextval > 0";
     shop.pool.run(counting).await;
@@ -108,7 +108,7 @@ async fn a_request_is_authenticated_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_whose_booking_fails_for_a_moment_is_finished_by_its_retry() {
     for failure in ["cancel", "terminate"] {
-        let shop = Shop::open().await;
+        let shop = PostgresShop::open().await;
         let lock = shop.pool.hold("lock table payments in exclusive mode").await;
         let first = tokio::spawn(shop.send("anna", "1999"));
         shop.pool
@@ -123,7 +123,7 @@ async fn a_payment_whose_booking_fails_for_a_moment_is_finished_by_its_retry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_authentication_and_invalid_input_leave_the_key_free_and_a_new_token_gets_the_replay() {
-    let shop = Shop::open().await;
+    let shop = PostgresShop::open().await;
     shop.pool.run("alter table tokens rename to away").await;
     assert_eq!(shop.send("anna", "1999").await.unwrap().0, 503);
     shop.pool.run("alter table away rename to tokens").await;
@@ -139,7 +139,7 @@ async fn failed_authentication_and_invalid_input_leave_the_key_free_and_a_new_to
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_decline_is_final_and_another_user_has_other_keys() {
-    let shop = Shop::open().await;
+    let shop = PostgresShop::open().await;
     assert_eq!(shop.pay("anna", "100001").await.0, 402);
     assert_eq!(shop.pay("anna", "100001").await, (402, true, r#"{"round":1,"status":"open"}"#.into()));
     shop.pool.run("insert into tokens values ('bert', 2, 'infinity')").await;
@@ -150,7 +150,7 @@ async fn a_decline_is_final_and_another_user_has_other_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn four_clicks_during_an_outage_are_one_order_even_after_its_key_has_expired() {
-    let shop = Shop::open().await;
+    let shop = PostgresShop::open().await;
     shop.pool.run("alter table payments add constraint outage check (false)").await;
     for _ in 0..3 {
         assert_eq!(shop.pay("anna", "1999").await.0, 500);
@@ -172,7 +172,7 @@ async fn the_example_finishes_a_payment_whose_client_has_left_before_it_stops() 
     };
 
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
-        let mut shop = Shop::open().await;
+        let mut shop = PostgresShop::open().await;
         let lock = shop.pool.hold("lock table payments in exclusive mode").await;
         let first = tokio::spawn(shop.send("anna", "1999"));
         blocked_session(&*shop.pool, "payments").await;

@@ -13,7 +13,7 @@ use crate::faults::{
     campaign::{INSTANCES, is_long},
     deployment::Deployment,
     fault::Fault,
-    gateway::{GATEWAY, Gateway},
+    gateway::{FaultyGateway, GATEWAY},
     instance::{Address, Instance, Shared, with},
     traffic::Traffic,
 };
@@ -26,7 +26,7 @@ pub(super) struct Fleet<T> {
     // Before the store, so that they end first.
     instances: Vec<Shared>,
     addresses: Vec<Address>,
-    pub(super) gateway: Gateway<T>,
+    pub(super) gateway: FaultyGateway<T>,
     pub(super) deployment: Arc<Deployment>,
     pub(super) http: reqwest::Client,
     pub(super) traffic: Traffic,
@@ -35,7 +35,7 @@ pub(super) struct Fleet<T> {
 impl<T: Send + 'static> Fleet<T> {
     /// Starts the instances as the test with this name, and with these further variables.
     pub(super) async fn start(deployment: Deployment, test: &str, variables: &[(&str, String)]) -> Self {
-        let mut gateway = Gateway::bind().await;
+        let mut gateway = FaultyGateway::bind().await;
         let mut instances = Vec::new();
         for number in 0..INSTANCES {
             let own =

@@ -90,7 +90,8 @@ enum Fate {
     ReplyLost,
 }
 
-pub(super) struct Gateway<T> {
+/// A gateway that injects the faults that each [`Order`] plans. `T` is what the test notes about a client.
+pub(super) struct FaultyGateway<T> {
     pub(super) url: String,
     listener: Option<TcpListener>,
     orders: Arc<Mutex<Vec<Order<T>>>>,
@@ -103,7 +104,7 @@ pub(super) struct Caller {
     url: String,
 }
 
-impl<T: Send + 'static> Gateway<T> {
+impl<T: Send + 'static> FaultyGateway<T> {
     pub(super) async fn bind() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());

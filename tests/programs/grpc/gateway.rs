@@ -17,7 +17,8 @@ use tokio::sync::watch;
 /// name ends.
 pub(super) const STAGES: [&str; 3] = ["charging", "charged", "booked"];
 
-pub(super) struct Gateway {
+/// A gateway that deduplicates by key, and holds each order at a chosen stage until the test releases it.
+pub(super) struct HoldingGateway {
     ledger: Arc<watch::Sender<Ledger>>,
     server: Server,
 }
@@ -31,7 +32,7 @@ struct Ledger {
     is_released: bool,
 }
 
-impl Gateway {
+impl HoldingGateway {
     pub(super) async fn start() -> Self {
         let ledger = Arc::new(watch::Sender::default());
         let server = serve(Router::new().route("/{stage}/{order}", post(report)).with_state(ledger.clone())).await;

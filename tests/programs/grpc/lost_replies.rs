@@ -8,7 +8,7 @@ use tokio::{
 };
 use tonic::Code;
 
-use super::{clients::*, shop::Shop};
+use super::{clients::*, shop::GrpcShop};
 
 /// The type of an HTTP/2 frame.
 const HEADERS: u8 = 1;
@@ -57,7 +57,7 @@ async fn call(library: Library, port: u16, order: &str) -> Answer {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
 async fn a_reply_that_is_lost_before_its_headers_is_retried() {
-    let shop = Shop::open().await;
+    let shop = GrpcShop::open().await;
     let start =
         |library| Calls::start(library, &printed_config(), shop.network.port(), orders(&format!("{library:?}"), 1));
     let clients = LIBRARIES.map(start);
@@ -74,7 +74,7 @@ async fn a_reply_that_is_lost_before_its_headers_is_retried() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
 async fn a_call_on_a_connection_that_goes_silent_is_retried_only_with_keepalive() {
-    let shop = Shop::open().await;
+    let shop = GrpcShop::open().await;
     let start =
         |library, config: &str| Calls::start(library, config, shop.network.port(), orders(&format!("{library:?}"), 1));
     let advised = LIBRARIES.map(|library| start(library, &printed_config()));
@@ -99,7 +99,7 @@ async fn a_call_on_a_connection_that_goes_silent_is_retried_only_with_keepalive(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
 async fn a_reply_that_is_cut_after_its_headers_is_retried_only_by_the_caller_or_the_loop() {
-    let shop = Shop::open().await;
+    let shop = GrpcShop::open().await;
     for library in LIBRARIES {
         let order = format!("{library:?}");
         let port = cutting_after_headers(shop.network.port()).await;
@@ -115,7 +115,7 @@ async fn a_reply_that_is_cut_after_its_headers_is_retried_only_by_the_caller_or_
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
 async fn each_library_can_read_the_name_of_a_rejection() {
-    let shop = Shop::open().await;
+    let shop = GrpcShop::open().await;
     for library in LIBRARIES {
         let key = format!("{library:?}");
         shop.assert_completed(&[call(library, shop.network.port(), &key).await]).await;

@@ -6,10 +6,10 @@
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::{clients::*, shop::Shop};
+use super::{clients::*, shop::GrpcShop};
 
 /// Starts twelve calls with each library, as the page advises, and waits until the gateway holds them.
-async fn advised_calls(shop: &Shop) -> Vec<Calls> {
+async fn advised_calls(shop: &GrpcShop) -> Vec<Calls> {
     let mut clients = held_calls(shop, "advised", &printed_config(), 4).await;
     let tonic = Calls::of_tonic(shop.network.port(), orders("tonic", 4));
     shop.gateway.holds(&tonic.orders).await;
@@ -17,7 +17,7 @@ async fn advised_calls(shop: &Shop) -> Vec<Calls> {
     clients
 }
 
-async fn held_calls(shop: &Shop, name: &str, config: &str, each: usize) -> Vec<Calls> {
+async fn held_calls(shop: &GrpcShop, name: &str, config: &str, each: usize) -> Vec<Calls> {
     let start =
         |library| Calls::start(library, config, shop.network.port(), orders(&format!("{name}-{library:?}"), each));
     let clients = Vec::from(LIBRARIES.map(start));
@@ -41,7 +41,7 @@ fn set_backoff(method: &mut Value, delay: &str) {
 }
 
 /// Starts calls that give up after about 4 s without a server. grpc-js does so although its config has `waitForReady`.
-async fn hasty_calls(shop: &Shop) -> Vec<Calls> {
+async fn hasty_calls(shop: &GrpcShop) -> Vec<Calls> {
     let mut clients = Vec::new();
     for (library, waits) in [(Library::Grpcio, false), (Library::HastyGrpcJs, true)] {
         let config = changed_config(|method| {
@@ -59,7 +59,7 @@ async fn hasty_calls(shop: &Shop) -> Vec<Calls> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
 async fn every_call_gets_its_answer_after_kill_9() {
-    let mut shop = Shop::open().await;
+    let mut shop = GrpcShop::open().await;
     let advised = advised_calls(&shop).await;
     let controls = hasty_calls(&shop).await;
     // Their backoff is over at once, so only `waitForReady` keeps these from giving up before the controls.
@@ -80,7 +80,7 @@ async fn every_call_gets_its_answer_after_kill_9() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
 async fn every_call_gets_its_answer_after_a_database_restart() {
-    let shop = Shop::open().await;
+    let shop = GrpcShop::open().await;
     let advised = advised_calls(&shop).await;
     let only_unavailable =
         changed_config(|method| method["retryPolicy"]["retryableStatusCodes"] = json!(["UNAVAILABLE"]));
@@ -105,7 +105,7 @@ async fn every_call_gets_its_answer_after_a_database_restart() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
 async fn after_an_outage_that_outlasts_five_attempts_the_same_key_gets_the_answer() {
-    let shop = Shop::open().await;
+    let shop = GrpcShop::open().await;
     let call =
         |library| Calls::start(library, &printed_config(), shop.network.port(), vec![format!("{library:?}-charged")]);
     let first = Vec::from(LIBRARIES.map(call));

@@ -10,27 +10,28 @@ use support::{
 use tokio::{net::TcpSocket, task::block_in_place};
 use tower_idempotency::PostgresStore;
 
-use super::{clients::Answer, gateway::Gateway, server};
+use super::{clients::Answer, gateway::HoldingGateway, server};
 use crate::ports::closed_port;
 
-pub(super) struct Shop {
+/// The gRPC server in its own process, with its database, its gateway and a proxy in front of it.
+pub(super) struct GrpcShop {
     process: Running,
     pub(super) network: Proxy,
-    pub(super) gateway: Gateway,
+    pub(super) gateway: HoldingGateway,
     database: Database,
     pub(super) postgres: postgres::Server,
     /// Where connections lead while the server is down.
     closed: (TcpSocket, SocketAddr),
 }
 
-impl Shop {
+impl GrpcShop {
     pub(super) async fn open() -> Self {
         let postgres = block_in_place(postgres::Server::own);
         let database = postgres.database().await;
         let pool = database.pool(2).await;
         PostgresStore::new(pool.clone()).migrate_receipts().await.unwrap();
         sqlx::query("create table orders (id serial, name text, price int)").execute(&pool).await.unwrap();
-        let gateway = Gateway::start().await;
+        let gateway = HoldingGateway::start().await;
         let process = server::start(database.url(), &gateway.url());
         let network = Proxy::before(address(&process)).await;
         Self { process, network, gateway, database, postgres, closed: closed_port() }

@@ -15,7 +15,7 @@ use tower::{BoxError, Layer, ServiceExt, service_fn};
 use tower_idempotency::{Attempt, IdempotencyLayer, OnAbandoned, Once, Outcome, Ran, Scope, StepError, Verdict};
 
 use super::{
-    gateway::{Error, Gateway, Health, Request},
+    gateway::{Error, ForgetfulGateway, Health, Request},
     plan::{Mode, Plan, Policy, Shape},
 };
 use crate::{
@@ -46,13 +46,13 @@ pub(super) struct Process {
 struct Work {
     plan: Plan,
     link: Link,
-    gateway: Arc<Mutex<Gateway>>,
+    gateway: Arc<Mutex<ForgetfulGateway>>,
     /// Runs the lines that have keys of their own.
     payouts: Option<Once>,
 }
 
 impl Process {
-    pub(super) fn start(plan: Plan, link: Link, gateway: Arc<Mutex<Gateway>>) -> Self {
+    pub(super) fn start(plan: Plan, link: Link, gateway: Arc<Mutex<ForgetfulGateway>>) -> Self {
         let (lease, store_timeout) = link.limits();
         let (ledger, calls) = (link.ledger.clone(), Arc::clone(&gateway));
         let policy = match plan.policy {

@@ -29,7 +29,7 @@ macro_rules! on_each_server {
         mod $module {$(
             #[tokio::test(flavor = "multi_thread")]
             async fn $test() {
-                super::Shop::<sqlx::$database>::open().await.$test().await;
+                super::ProxiedDatabase::<sqlx::$database>::open().await.$test().await;
             }
         )*}
     };
@@ -81,13 +81,13 @@ configured!(MySql: MySqlStore);
 configured!(Postgres: PostgresStore);
 
 /// A database with the table, behind a proxy.
-struct Shop<DB: Hosted> {
+struct ProxiedDatabase<DB: Hosted> {
     admin: Pool<DB>,
     proxy: Proxy,
     database: Database<DB>,
 }
 
-impl<DB: Configured> Shop<DB>
+impl<DB: Configured> ProxiedDatabase<DB>
 where
     Pool<DB>: SqlPool,
 {

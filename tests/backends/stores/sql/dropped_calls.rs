@@ -16,7 +16,7 @@ use crate::stores::dropping::{CALLS, call, claimed, drop_at_every_await};
 const CONNECTIONS: u32 = 3;
 
 /// An application that uses the pool of its store in the plain way, and whose work is looked at from elsewhere.
-struct Shop {
+struct SharedPool {
     pool: Arc<dyn SqlPool>,
     store: Arc<dyn SqlStore>,
     elsewhere: Arc<dyn SqlPool>,
@@ -27,7 +27,7 @@ struct Shop {
     seen: Seen,
 }
 
-impl Shop {
+impl SharedPool {
     async fn open(home: &Home, settings: &str) -> Self {
         let ((pool, seen), elsewhere) = (home.watched_pool(CONNECTIONS, settings).await, home.pool(2).await);
         let store = pool.store();
@@ -113,7 +113,7 @@ async fn a_dropped_call_leaves_no_transaction_and_no_setting_on_a_pooled_connect
                  from pragma_synchronous, pragma_foreign_keys, pragma_query_only"
             }
         };
-        let shop = Shop::open(&home, settings).await;
-        shop.survives_dropped_calls(home.kind != Kind::Sqlite).await;
+        let shared = SharedPool::open(&home, settings).await;
+        shared.survives_dropped_calls(home.kind != Kind::Sqlite).await;
     }
 }

@@ -25,13 +25,13 @@ const REQUIRED: Duration = Duration::from_secs(30);
 const OPTIONAL: Duration = Duration::from_secs(10);
 
 /// A store that uses only its pool, and a pool that holds the locks.
-struct Shop {
+struct BlockedStore {
     store: Arc<dyn SqlStore>,
     other: Arc<dyn SqlPool>,
     _database: Box<dyn Send>,
 }
 
-impl Shop {
+impl BlockedStore {
     /// Returns one for each server. Tokio's clock jumps by [`OPTIONAL`] each time the store has used so many connections.
     async fn each(uses: u32) -> Vec<Self> {
         macro_rules! open {
@@ -79,38 +79,38 @@ async fn timed<T>(work: impl Future<Output = T>) -> (Option<T>, Duration) {
 
 #[tokio::test]
 async fn a_migration_fails_after_a_long_transaction_has_blocked_a_constraint_for_30_seconds() {
-    for shop in Shop::each(15).await {
-        let drop_constraint = shop.either(
+    for blocked in BlockedStore::each(15).await {
+        let drop_constraint = blocked.either(
             "alter table idempotency_keys_receipts drop foreign key idempotency_keys_record",
             "alter table idempotency_keys_receipts \
              drop constraint idempotency_keys_receipts_scope_idempotency_key_token_fkey",
         );
-        shop.other.run(drop_constraint).await;
-        let long = shop.other.hold("delete from idempotency_keys_receipts").await;
+        blocked.other.run(drop_constraint).await;
+        let long = blocked.other.hold("delete from idempotency_keys_receipts").await;
 
-        let (migrated, waited) = timed(shop.store.migrate()).await;
+        let (migrated, waited) = timed(blocked.store.migrate()).await;
         drop(long);
-        shop.other.store().migrate().await.unwrap();
+        blocked.other.store().migrate().await.unwrap();
         assert!(migrated.expect("the migration gives up").unwrap_err().is_unavailable());
         assert!(waited >= REQUIRED, "{waited:?}");
-        shop.other.store().check().await.unwrap();
+        blocked.other.store().check().await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn a_migration_skips_an_optional_change_with_a_warning_after_10_seconds() {
-    for shop in Shop::each(30).await {
+    for blocked in BlockedStore::each(30).await {
         let (log, _guard) = Log::start();
-        let undo_optional_change = shop.either(
+        let undo_optional_change = blocked.either(
             "alter table idempotency_keys modify token binary(16) not null",
             "drop index idempotency_keys_purge_at",
         );
-        shop.other.run(undo_optional_change).await;
-        let long = shop.other.hold("delete from idempotency_keys").await;
+        blocked.other.run(undo_optional_change).await;
+        let long = blocked.other.hold("delete from idempotency_keys").await;
 
-        let (migrated, waited) = timed(shop.store.migrate()).await;
+        let (migrated, waited) = timed(blocked.store.migrate()).await;
         drop(long);
-        shop.other.store().migrate().await.unwrap();
+        blocked.other.store().migrate().await.unwrap();
         migrated.expect("the migration gives up").unwrap();
         assert!(waited >= OPTIONAL, "{waited:?}");
         assert_eq!(log.events("store_configuration", &["WARN", "purge_at"]).len(), 1);
@@ -119,14 +119,14 @@ async fn a_migration_skips_an_optional_change_with_a_warning_after_10_seconds() 
 
 #[tokio::test]
 async fn forgetting_a_record_fails_after_it_has_been_locked_for_30_seconds() {
-    for shop in Shop::each(2).await {
-        let direct = shop.other.store();
+    for blocked in BlockedStore::each(2).await {
+        let direct = blocked.other.store();
         let token = claimed(&direct, "k").await;
         completed(&direct, "k", token, "paid").await;
-        assert!(kept(&shop.store, "k").await.is_some());
-        let lock = shop.other.hold("select 1 from idempotency_keys for update").await;
+        assert!(kept(&blocked.store, "k").await.is_some());
+        let lock = blocked.other.hold("select 1 from idempotency_keys for update").await;
 
-        let (forgotten, waited) = timed(shop.store.forget(&id("k"), token)).await;
+        let (forgotten, waited) = timed(blocked.store.forget(&id("k"), token)).await;
         drop(lock);
         assert_eq!(direct.forget(&id("k"), token).await.unwrap(), Fenced::Applied);
         assert!(forgotten.expect("the store gives up").unwrap_err().is_unavailable());

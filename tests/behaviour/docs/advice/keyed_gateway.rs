@@ -24,7 +24,7 @@ use super::gateway::Gateway;
 
 type Charged = Result<(StatusCode, String), StepError<Infallible>>;
 
-async fn create_charge(State(shop): State<Shop>, attempt: Attempt, amount: String) -> Charged {
+async fn create_charge(State(shop): State<CrashingShop>, attempt: Attempt, amount: String) -> Charged {
     let charge = attempt.step("charge", async |key| {
         shop.pass("before the gateway is called").await;
         let charge = shop.gateway.charge(key);
@@ -38,15 +38,16 @@ async fn create_charge(State(shop): State<Shop>, attempt: Attempt, amount: Strin
     Ok((StatusCode::CREATED, charge))
 }
 
+/// The state of the handler, whose process can die at a chosen point.
 #[derive(Clone, Default)]
-struct Shop {
+struct CrashingShop {
     gateway: Gateway,
     books: Arc<Mutex<HashMap<String, String>>>,
     /// Where the process dies, and how the test learns of it.
     dies: Option<(&'static str, mpsc::Sender<()>)>,
 }
 
-impl Shop {
+impl CrashingShop {
     async fn pass(&self, window: &str) {
         if let Some((_, died)) = self.dies.as_ref().filter(|(at, _)| *at == window) {
             died.send(()).unwrap();
@@ -56,7 +57,7 @@ impl Shop {
 }
 
 /// Sends the client's request to a new process.
-async fn pay(store: Arc<MemoryStore>, shop: Shop) -> Response {
+async fn pay(store: Arc<MemoryStore>, shop: CrashingShop) -> Response {
     let layer = IdempotencyLayer::new(store)
         .resumable()
         .scope(|_| Some("anna".into()))
@@ -72,11 +73,11 @@ fn a_step_charges_once_wherever_the_process_dies() {
     for window in ["before the gateway is called", "after the gateway has charged", "before the response is stored"] {
         // Stands for a store that outlives the process, such as a database.
         let store = Arc::new(MemoryStore::new());
-        let shop = Shop::default();
+        let shop = CrashingShop::default();
 
         let (died, death) = mpsc::channel();
         let process = Runtime::new().unwrap();
-        process.spawn(pay(store.clone(), Shop { dies: Some((window, died)), ..shop.clone() }));
+        process.spawn(pay(store.clone(), CrashingShop { dies: Some((window, died)), ..shop.clone() }));
         death.recv().unwrap();
         process.shutdown_background();
 

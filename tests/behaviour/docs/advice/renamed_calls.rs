@@ -9,13 +9,13 @@ type Paid = Result<(), StepError<&'static str>>;
 
 /// One order, and gateways that each deduplicate only their own keys.
 #[derive(Clone)]
-struct Shop {
+struct TwoGatewayShop {
     once: Once,
     north: Gateway,
     south: Gateway,
 }
 
-impl Shop {
+impl TwoGatewayShop {
     fn new() -> Self {
         Self { once: Once::new(MemoryStore::new()).resumable(), north: Gateway::default(), south: Gateway::default() }
     }
@@ -73,7 +73,7 @@ impl Shop {
 
 #[tokio::test(start_paused = true)]
 async fn a_renamed_step_fails_until_its_name_is_restored() {
-    let shop = Shop::new();
+    let shop = TwoGatewayShop::new();
     assert!(!shop.run(|shop, attempt| shop.pay(attempt, "gateway", "charge")).await);
     assert!(!shop.run(|shop, attempt| shop.pay(attempt, "gateway", "take payment")).await);
     assert!(shop.run(|shop, attempt| shop.pay(attempt, "gateway", "charge")).await);
@@ -83,7 +83,7 @@ async fn a_renamed_step_fails_until_its_name_is_restored() {
 #[tokio::test(start_paused = true)]
 async fn an_order_is_charged_once_only_if_its_decision_keeps_its_name() {
     for (decision, gateways) in [("gateway", &["north"][..]), ("route", &["north", "south"])] {
-        let shop = Shop::new();
+        let shop = TwoGatewayShop::new();
         assert!(!shop.run(|shop, attempt| shop.pay(attempt, "gateway", "charge")).await);
         assert!(shop.run(move |shop, attempt| shop.pay(attempt, decision, "charge")).await);
         assert_eq!(shop.gateways(), gateways);
@@ -92,7 +92,7 @@ async fn an_order_is_charged_once_only_if_its_decision_keeps_its_name() {
 
 #[tokio::test(start_paused = true)]
 async fn a_renamed_item_charges_again() {
-    let shop = Shop::new();
+    let shop = TwoGatewayShop::new();
     assert!(!shop.run(|shop, attempt| shop.pay_line(attempt, "charge 7")).await);
     shop.run(|shop, attempt| shop.pay_line(attempt, "line 7")).await;
     assert_eq!(shop.gateways(), ["north", "north"]);
@@ -100,8 +100,8 @@ async fn a_renamed_item_charges_again() {
 
 #[tokio::test(start_paused = true)]
 async fn an_item_that_keeps_its_name_for_old_orders_charges_once() {
-    let shop = Shop::new();
+    let shop = TwoGatewayShop::new();
     assert!(!shop.run(|shop, attempt| shop.pay_line(attempt, "charge 7")).await);
-    assert!(shop.run(Shop::pay_line_by_field).await);
+    assert!(shop.run(TwoGatewayShop::pay_line_by_field).await);
     assert_eq!(shop.gateways(), ["north"]);
 }

@@ -31,11 +31,12 @@ async fn a_failed_commit_is_repeated_unless_a_later_call_may_have_replaced_it() 
     check(RECOMMENDED, &[unsent, BOOKED]).await;
     check(RECOMMENDED, &[REFUNDED, ("commit book { fail }", "ran book, 500")]).await;
     let in_loop = "join { item a { sleep 3s }; do { sleep 1s; try { commit book { fail } } } }; item b; fail";
-    let shop = check(RECOMMENDED, &[(in_loop, "ran a, ran book, ran b, 500")]).await;
-    shop.check(&[("commit book; item a; item b", "ran book, committed book, 201")]).await;
+    let scenario = check(RECOMMENDED, &[(in_loop, "ran a, ran book, ran b, 500")]).await;
+    scenario.check(&[("commit book; item a; item b", "ran book, committed book, 201")]).await;
     let repeated = "try { commit book { fail } }; item mail; commit book; step ship; fail";
-    let shop = check(RECOMMENDED, &[(repeated, "ran book, ran mail, ran book, committed book, ran ship, 500")]).await;
-    shop.check(&[("timeout 500ms { commit book; item label }; step ship", "ran label, 201")]).await;
+    let scenario =
+        check(RECOMMENDED, &[(repeated, "ran book, ran mail, ran book, committed book, ran ship, 500")]).await;
+    scenario.check(&[("timeout 500ms { commit book; item label }; step ship", "ran label, 201")]).await;
 }
 
 #[tokio::test(start_paused = true)]

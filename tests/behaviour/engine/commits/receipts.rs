@@ -13,7 +13,7 @@ fn times(count: usize, part: &str) -> String {
 }
 
 /// Returns a shop whose first attempt has retracted `mail1` to `mail5`, and has ended with this row.
-async fn after_five_unsent_calls((script, report): Row<'_>) -> Shop {
+async fn after_five_unsent_calls((script, report): Row<'_>) -> Scenario {
     let unsent = times(5, "try { step mail# { retract mail#; fail } }; ");
     let mails = times(5, "ran mail#, ");
     check(RECOMMENDED, &[(&format!("step hold; {unsent}{script}"), &format!("ran hold, {mails}{report}"))]).await
@@ -71,13 +71,13 @@ async fn a_receipt_that_names_a_step_serves_as_its_intent() {
 /// The receipt shows a call whose intent was not recorded, because plain mode has made it.
 #[tokio::test(start_paused = true)]
 async fn a_call_that_a_receipt_names_is_unresolved_until_an_operator_retracts_it() {
-    let mut shop = check(PLAIN.with_recover(), &[("step a { retract a; fail }", "ran a, 500")]).await;
-    shop.mode = PLAIN;
-    shop.check(&[("try { step a { fail } }; commit book; crash", "ran a, ran book, committed book, 500")]).await;
-    shop.mode = PLAIN.with_recover();
-    shop.check(&[(SOLD_OUT, "503")]).await;
-    assert_eq!(shop.operator().retract_step(&id("k"), "a").await.unwrap(), Settled::Done);
-    shop.check(&[(SOLD_OUT, "404")]).await;
+    let mut scenario = check(PLAIN.with_recover(), &[("step a { retract a; fail }", "ran a, 500")]).await;
+    scenario.mode = PLAIN;
+    scenario.check(&[("try { step a { fail } }; commit book; crash", "ran a, ran book, committed book, 500")]).await;
+    scenario.mode = PLAIN.with_recover();
+    scenario.check(&[(SOLD_OUT, "503")]).await;
+    assert_eq!(scenario.operator().retract_step(&id("k"), "a").await.unwrap(), Settled::Done);
+    scenario.check(&[(SOLD_OUT, "404")]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -86,9 +86,9 @@ async fn a_retracted_call_stays_unsent_if_a_later_attempt_commits_without_it() {
     let omitted = ("step hold; commit book; step ship; fail", "ran book, committed book, ran ship, 500");
     let sent = ("step hold; commit book; step a { crash }", "ran book, committed book, ran a, 500");
     for mode in [RESUMABLE, RECOMMENDED] {
-        let shop = check(mode, &[retracted, omitted]).await;
-        assert_eq!(shop.operator().resume(&id("k")).await.unwrap(), Settled::Done);
-        shop.check(&[("step hold; commit book; step ship", "201")]).await;
+        let scenario = check(mode, &[retracted, omitted]).await;
+        assert_eq!(scenario.operator().resume(&id("k")).await.unwrap(), Settled::Done);
+        scenario.check(&[("step hold; commit book; step ship", "201")]).await;
         // If the attempt does make the call afterwards, the record shows it.
         check(mode, &[retracted, sent, ("step hold; commit book; respond 404", "503")]).await;
     }
@@ -114,8 +114,8 @@ async fn a_retracted_call_that_the_layer_has_failed_keeps_its_place_before_a_com
 
 #[tokio::test(start_paused = true)]
 async fn a_repeated_commit_needs_no_write_for_five_unsent_calls_that_its_receipt_omits() {
-    let shop = after_five_unsent_calls(("commit book { fail }", "ran book, 500")).await;
-    shop.check(&[("step hold; store fails every renew; commit book", "ran book, committed book, 201")]).await;
+    let scenario = after_five_unsent_calls(("commit book { fail }", "ran book, 500")).await;
+    scenario.check(&[("step hold; store fails every renew; commit book", "ran book, committed book, 201")]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -125,16 +125,16 @@ async fn a_repeated_commit_starts_once_the_list_has_its_five_skipped_calls() {
         ("commit book", "ran book, committed book, 201"),
         ("store fails every renew; commit book", "book got Store, 500"),
     ] {
-        let shop = after_five_unsent_calls(("commit book { fail }", "ran book, 500")).await;
-        shop.check(&[(&format!("step hold; {skips}{rest}"), report)]).await;
+        let scenario = after_five_unsent_calls(("commit book { fail }", "ran book, 500")).await;
+        scenario.check(&[(&format!("step hold; {skips}{rest}"), report)]).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn five_retracted_calls_stay_unsent_if_a_later_attempt_crashes_in_a_commit() {
-    let shop = after_five_unsent_calls(("fail", "500")).await;
-    shop.check(&[("step hold; commit book { crash }", "ran book, 500")]).await;
-    shop.check(&[("step hold; commit book", "ran book, committed book, 201")]).await;
+    let scenario = after_five_unsent_calls(("fail", "500")).await;
+    scenario.check(&[("step hold; commit book { crash }", "ran book, 500")]).await;
+    scenario.check(&[("step hold; commit book", "ran book, committed book, 201")]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -154,11 +154,11 @@ async fn the_receipts_of_repeated_commits_do_not_grow_with_the_number_of_skipped
     let failed = times(PAYOUTS, "ran pay#, ran mail#, ran book#, ") + "500";
     let committed = times(PAYOUTS, "ran book#, committed book#, ") + "500";
     for mode in [RESUMABLE, RECOMMENDED] {
-        let shop = check(mode, &[(&handler("try { commit_item book# { fail } }"), &failed)]).await;
-        shop.check(&[(&handler("commit_item book#"), &committed)]).await;
+        let scenario = check(mode, &[(&handler("try { commit_item book# { fail } }"), &failed)]).await;
+        scenario.check(&[(&handler("commit_item book#"), &committed)]).await;
 
-        let mut record = shop.record().await;
-        let receipts = shop.database.receipts(&id("k"), record.token).await.unwrap().unwrap();
+        let mut record = scenario.record().await;
+        let receipts = scenario.database.receipts(&id("k"), record.token).await.unwrap().unwrap();
         assert_eq!(receipts.len(), PAYOUTS, "{mode:?}");
         for receipt in receipts {
             record.steps = Some(receipt);

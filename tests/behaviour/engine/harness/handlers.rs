@@ -88,11 +88,11 @@ pub(crate) async fn stored_steps(store: &impl Store) -> Vec<StoredStep> {
 pub(crate) type Failure = &'static str;
 pub(crate) type Stepped<T> = Result<T, StepError<Failure>>;
 
-/// A gateway that remembers the keys it has seen.
+/// A gateway that records the key of each call, and counts each call as a charge even if its key is repeated.
 #[derive(Clone, Default)]
-pub(crate) struct Gateway(pub(crate) Arc<Mutex<Vec<String>>>);
+pub(crate) struct CountingGateway(pub(crate) Arc<Mutex<Vec<String>>>);
 
-impl Gateway {
+impl CountingGateway {
     /// Charges, and returns the number of the charge.
     pub(crate) async fn charge(&self, key: String) -> Result<usize, Failure> {
         let mut keys = self.0.lock().unwrap();

@@ -26,7 +26,7 @@
 //! | --- | --- |
 //! | `step a`, `item a`, `decide a` | that call, whose closure runs an optional body: `step a { fail }` |
 //! | `commit a`, `commit_item a` | `commit_once` or `commit_item`, whose transaction commits after an optional body |
-//! | `once a` | a nested run of [`Shop::once`] with the key `a`, and an optional body |
+//! | `once a` | a nested run of [`Scenario::once`] with the key `a`, and an optional body |
 //! | `unpolled_once a` | creates that run, and never polls it |
 //! | `skip a`, `retract a`, `read a`, `list` | `skip_step`, `retract_step`, `step_result` and `steps` |
 //! | `fail` | stops with an error, which becomes a 500 |
@@ -45,7 +45,7 @@
 //!
 //! These statements act on the store. A `CALL` is `renew`, which also writes the steps, `complete` or `lookup`. A fault
 //! affects only the current instance, and not the store of its nested runs. To break that one, pass a `Once` on a
-//! `Faulty` store to [`Shop::with_once`].
+//! `Faulty` store to [`Scenario::with_once`].
 //!
 //! * `store is down`, `store fails every CALL` and `store heals`
 //! * `store fails next CALL`, `store hangs on next CALL` and `store delays next CALL by 2s`
@@ -107,7 +107,7 @@ enum SetUp {
 
 /// What the attempts of the key `k` share. A test can change the public fields between attempts.
 #[derive(Clone)]
-pub(crate) struct Shop {
+pub(crate) struct Scenario {
     pub(crate) mode: Mode,
     pub(crate) scope: &'static str,
     /// Runs the nested keys in the scope `nested`, by default in plain mode and on a store of its own.
@@ -119,10 +119,10 @@ pub(crate) struct Shop {
 }
 
 /// Checks the attempts of a new key. With the result, a test can act as an operator, and check further attempts.
-pub(crate) async fn check(mode: Mode, attempts: &[Row<'_>]) -> Shop {
-    let shop = Shop::new(mode);
-    shop.check(attempts).await;
-    shop
+pub(crate) async fn check(mode: Mode, attempts: &[Row<'_>]) -> Scenario {
+    let scenario = Scenario::new(mode);
+    scenario.check(attempts).await;
+    scenario
 }
 
 /// Also checks the warnings that name the key and a step to reconcile, such as `step_left_out charge`.
@@ -165,7 +165,7 @@ impl Mode {
     }
 }
 
-impl Shop {
+impl Scenario {
     pub(crate) fn new(mode: Mode) -> Self {
         Self {
             mode,
@@ -233,25 +233,25 @@ impl Shop {
 
     /// Returns the report.
     fn attempt(&self, entry: Entry, block: Block) -> BoxFuture<'static, String> {
-        let shop = self.clone();
+        let scenario = self.clone();
         Box::pin(async move {
             let starts = Runs::default();
-            let app = shop.app(entry, block, starts.clone());
+            let app = scenario.app(entry, block, starts.clone());
             if entry == Entry::Handler {
-                shop.note(request(&app, "/", Some("k")).await.to_string());
+                scenario.note(request(&app, "/", Some("k")).await.to_string());
             } else {
                 // This is long enough for one recovery, and too short for a second.
                 sleep(8 * MINUTE).await;
-                shop.note(match shop.state().await {
+                scenario.note(match scenario.state().await {
                     _ if starts.total() == 0 => "not recovered",
                     Some(State::Completed(_)) => "stored",
                     _ => "not stored",
                 });
             }
-            if let Some(State::InFlight { .. }) = shop.state().await {
-                end_lease_of(&*shop.database, &shop.id()).await;
+            if let Some(State::InFlight { .. }) = scenario.state().await {
+                end_lease_of(&*scenario.database, &scenario.id()).await;
             }
-            shop.take_events()
+            scenario.take_events()
         })
     }
 
@@ -259,11 +259,11 @@ impl Shop {
         let instance = Instance::of(self.clone());
         let scope = self.scope;
         let plain = IdempotencyLayer::new(instance.store()).scope(move |_| Some(scope.into()));
-        let shop = self.clone();
+        let scenario = self.clone();
         let work = move |called: Entry, attempt| {
             starts.count();
             if called != entry {
-                shop.note(format!("unexpected call of {called:?}"));
+                scenario.note(format!("unexpected call of {called:?}"));
             }
             instance.respond(attempt, block)
         };

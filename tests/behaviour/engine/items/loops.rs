@@ -117,9 +117,9 @@ async fn a_success_without_any_item_may_omit_the_failed_step_of_a_finished_item(
 #[tokio::test(start_paused = true)]
 async fn a_success_may_not_omit_an_unfinished_step_of_an_item_that_an_operator_has_settled() {
     let handler = "item a { step charge { fail } }";
-    let shop = check(RESUMABLE, &[(handler, "ran a, ran charge, 500")]).await;
-    assert_eq!(shop.operator().settle_step(&id("k"), "a", &()).await.unwrap(), Settled::Done);
-    shop.check(&[("", "503"), (handler, "201")]).await;
+    let scenario = check(RESUMABLE, &[(handler, "ran a, ran charge, 500")]).await;
+    assert_eq!(scenario.operator().settle_step(&id("k"), "a", &()).await.unwrap(), Settled::Done);
+    scenario.check(&[("", "503"), (handler, "201")]).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -73,9 +73,9 @@ async fn a_slow_run_does_not_get_the_result_that_a_retry_has_saved_in_another_pl
 #[tokio::test(start_paused = true)]
 async fn an_operators_result_is_valid_although_the_name_of_the_unfinished_step_was_used_twice() {
     let twice = "join { step a { sleep 2s; fail }; do { sleep 1s; step a } }";
-    let shop = check(RESUMABLE, &[(twice, "ran a, a got Changed, 500")]).await;
-    assert_eq!(shop.operator().settle_step(&id("k"), "a", &()).await.unwrap(), Settled::Done);
-    shop.check(&[("step a", "201")]).await;
+    let scenario = check(RESUMABLE, &[(twice, "ran a, a got Changed, 500")]).await;
+    assert_eq!(scenario.operator().settle_step(&id("k"), "a", &()).await.unwrap(), Settled::Done);
+    scenario.check(&[("step a", "201")]).await;
 }
 
 #[tokio::test]

@@ -152,9 +152,9 @@ async fn once_returns_the_business_error_of_a_nested_once_without_steps() {
 
 #[tokio::test(start_paused = true)]
 async fn a_nested_run_without_a_side_effect_releases_the_key_only_if_no_other_has_run() {
-    let shop = || Shop::new(RESUMABLE).with_once(Once::new(MemoryStore::new()).resumable());
-    shop().check(&[("try { once b { fail } }; respond 402", "ran b, 402"), ("", "201")]).await;
-    shop().check(&[("once a; try { once b { fail } }; respond 402", "ran a, ran b, 402"), ("", "402")]).await;
+    let scenario = || Scenario::new(RESUMABLE).with_once(Once::new(MemoryStore::new()).resumable());
+    scenario().check(&[("try { once b { fail } }; respond 402", "ran b, 402"), ("", "201")]).await;
+    scenario().check(&[("once a; try { once b { fail } }; respond 402", "ran a, ran b, 402"), ("", "402")]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -163,8 +163,9 @@ async fn the_error_of_a_nested_run_is_stored_if_that_run_has_finished_steps_and_
     check(RESUMABLE, &[("once anna { respond 402 }", "ran anna, 402"), ("", "201")]).await;
     check(RESUMABLE, &[("once anna { step hold { respond 402 } }", "ran anna, ran hold, 503")]).await;
     check(RESUMABLE, &[("try { once anna { fail } }", "ran anna, 201"), ("fail", "201")]).await;
-    let shop = Shop::new(RESUMABLE).with_once(Once::new(MemoryStore::new()).recover("payouts", async |_| Ok(())));
-    shop.check(&[("once anna { step hold; respond 402 }", "ran anna, ran hold, 503")]).await;
+    let scenario =
+        Scenario::new(RESUMABLE).with_once(Once::new(MemoryStore::new()).recover("payouts", async |_| Ok(())));
+    scenario.check(&[("once anna { step hold; respond 402 }", "ran anna, ran hold, 503")]).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -32,8 +32,8 @@ fn plain() -> Layer {
 /// Reserves and charges, and records the step keys of both. The first charges fail in the given ways.
 #[derive(Clone, Default)]
 struct Checkout {
-    reservations: Gateway,
-    charges: Gateway,
+    reservations: CountingGateway,
+    charges: CountingGateway,
 }
 
 impl Checkout {
@@ -152,10 +152,10 @@ async fn a_half_finished_record_may_start_new_calls_even_if_it_has_only_a_receip
             (("commit debit { fail }", "ran debit, 500"), "ran debit, committed debit, ran ship, 500"),
             (("commit debit; step ship { crash }", "ran debit, committed debit, ran ship, 500"), "ran ship, 500"),
         ] {
-            let mut shop = check(PLAIN, &[first]).await;
-            shop.mode = mode;
+            let mut scenario = check(PLAIN, &[first]).await;
+            scenario.mode = mode;
             let last = ("commit debit; step ship; item mail", "ran ship, ran mail, 201");
-            shop.check(&[("commit debit; step ship { fail }", retry), last]).await;
+            scenario.check(&[("commit debit; step ship { fail }", retry), last]).await;
         }
     }
 }

@@ -59,7 +59,7 @@ struct Seen {
 impl SetUp {
     /// The layer's store has receipts, so nothing but the layer's mode keeps a commit from starting.
     fn layer(self) -> IdempotencyLayer<Arc<dyn Store>> {
-        self.on(Shop::new(PLAIN).database)
+        self.on(Scenario::new(PLAIN).database)
     }
 
     fn on(self, store: Arc<dyn Store>) -> IdempotencyLayer<Arc<dyn Store>> {
@@ -286,7 +286,7 @@ async fn the_success_of_a_handler_that_ignores_the_refusal_is_replayed() {
 #[tokio::test(start_paused = true)]
 async fn a_run_that_fails_open_has_no_steps_either() {
     for (set_up, call) in calls_in_each_set_up() {
-        let store = Arc::new(Faulty::new(Shop::new(PLAIN).database));
+        let store = Arc::new(Faulty::new(Scenario::new(PLAIN).database));
         store.fail_all(Operation::Claim, Fault::BeforeEffect);
         let seen = Seen::default();
         let layer = set_up.on(store).on_outage(OnOutage::Proceed);

@@ -3,23 +3,23 @@
 use crate::engine::harness::*;
 
 /// Returns a shop whose charge is unresolved. If `is_stacked` is set, that step has the flag of an inner layer.
-async fn interrupted(mode: Mode, is_stacked: bool) -> Shop {
-    let shop = check(mode, &[("step charge { fail }", "ran charge, 500")]).await;
+async fn interrupted(mode: Mode, is_stacked: bool) -> Scenario {
+    let scenario = check(mode, &[("step charge { fail }", "ran charge, 500")]).await;
     if is_stacked {
-        shop.rewrite("steps-notes", "k").await;
+        scenario.rewrite("steps-notes", "k").await;
     }
-    shop
+    scenario
 }
 
 #[tokio::test(start_paused = true)]
 async fn either_layer_alone_finishes_a_stacked_record_that_the_stack_has_rejected() {
     for mode in [RESUMABLE, PLAIN.without_rerun()] {
-        let mut shop = interrupted(PLAIN, true).await;
-        let outer = shop.operator().scope(|_| Some("tenant".into()));
+        let mut scenario = interrupted(PLAIN, true).await;
+        let outer = scenario.operator().scope(|_| Some("tenant".into()));
         let route = post_boxed(async |_| CREATED).route_layer(outer.clone().resumable());
         assert_eq!(request(&Router::new().route("/", route).route_layer(outer), "/", Some("k")).await, 500);
-        shop.mode = mode;
-        shop.check(&[("respond 404", "503"), ("step charge; step ship", "ran charge, ran ship, 201")]).await;
+        scenario.mode = mode;
+        scenario.check(&[("respond 404", "503"), ("step charge; step ship", "ran charge, ran ship, 201")]).await;
     }
 }
 
@@ -38,10 +38,10 @@ async fn a_stacked_record_outlasts_the_retention_of_a_plain_layer_whose_retry_wr
 #[tokio::test(start_paused = true)]
 async fn a_retry_under_a_plain_layer_keeps_the_name_of_the_inner_layers_recovery() {
     for (is_stacked, report) in [(true, "ran ship, stored"), (false, "not recovered")] {
-        let mut shop = interrupted(RESUMABLE.with_recover(), is_stacked).await;
-        shop.mode = PLAIN.without_rerun();
-        shop.check(&[("step charge; step ship { fail }", "ran charge, ran ship, 500")]).await;
-        shop.mode = RESUMABLE.with_recover();
-        shop.check(&[("recover { step charge; step ship }", report)]).await;
+        let mut scenario = interrupted(RESUMABLE.with_recover(), is_stacked).await;
+        scenario.mode = PLAIN.without_rerun();
+        scenario.check(&[("step charge; step ship { fail }", "ran charge, ran ship, 500")]).await;
+        scenario.mode = RESUMABLE.with_recover();
+        scenario.check(&[("recover { step charge; step ship }", report)]).await;
     }
 }

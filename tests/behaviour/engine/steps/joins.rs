@@ -61,8 +61,9 @@ async fn the_winner_of_a_race_waits_for_neither_an_unfinished_step_nor_an_omitte
     let after_item = format!("item mail; {race}");
     check(RECOMMENDED, &[(&after_item, "ran mail, ran a, ran b, 500"), (retry, "ran won, ran lost, 201")]).await;
     let after_branch = format!("join {{ commit book {{ sleep 2s }}; do {{ sleep 1s; item mail }} }}; {race}");
-    let shop = check(RECOMMENDED, &[(&after_branch, "ran book, ran mail, committed book, ran a, ran b, 500")]).await;
-    shop.check(&[(&format!("commit book; {retry}"), "ran won, ran lost, 201")]).await;
+    let scenario =
+        check(RECOMMENDED, &[(&after_branch, "ran book, ran mail, committed book, ran a, ran b, 500")]).await;
+    scenario.check(&[(&format!("commit book; {retry}"), "ran won, ran lost, 201")]).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -103,7 +104,7 @@ async fn a_retry_may_replay_the_slower_step_of_a_join_before_it_calls_the_faster
 
 #[tokio::test]
 async fn steps_that_run_side_by_side_keep_their_places() {
-    let (once, gateway) = (Once::new(fresh_store()), Gateway::default());
+    let (once, gateway) = (Once::new(fresh_store()), CountingGateway::default());
     for attempt in 1..=2 {
         let own = gateway.clone();
         let both = work(&once, async move |attempt| {
@@ -128,7 +129,7 @@ async fn steps_that_run_side_by_side_keep_their_places() {
 #[tokio::test(flavor = "multi_thread")]
 async fn steps_in_tasks_that_begin_in_any_order_run_once() {
     for _ in 0..20 {
-        let (once, gateway) = (Once::new(MemoryStore::new()), Gateway::default());
+        let (once, gateway) = (Once::new(MemoryStore::new()), CountingGateway::default());
         for attempt in 1..=2 {
             let own = gateway.clone();
             let all = work(&once, async move |attempt| {

@@ -8,7 +8,7 @@ use crate::engine::harness::*;
 
 #[tokio::test]
 async fn a_finished_step_never_runs_again_and_the_next_attempt_continues_after_it() {
-    let (once, gateway) = (Once::new(fresh_store()), Gateway::default());
+    let (once, gateway) = (Once::new(fresh_store()), CountingGateway::default());
     for attempts in 1..=3 {
         let own = gateway.clone();
         let order = work(&once, async move |attempt| {
@@ -36,7 +36,7 @@ async fn a_finished_step_never_runs_again_and_the_next_attempt_continues_after_i
 
 #[tokio::test]
 async fn a_step_that_did_not_finish_runs_again_with_the_same_key() {
-    let (once, gateway) = (Once::new(fresh_store()), Gateway::default());
+    let (once, gateway) = (Once::new(fresh_store()), CountingGateway::default());
     for attempt in 1..=2 {
         let own = gateway.clone();
         let charged = work(&once, async move |attempt| {
@@ -54,7 +54,7 @@ async fn a_step_that_did_not_finish_runs_again_with_the_same_key() {
 
 #[tokio::test]
 async fn a_handler_continues_after_its_steps_even_if_it_said_that_nothing_was_done() {
-    let (layer, gateway) = (rerunning(fresh_store()), Gateway::default());
+    let (layer, gateway) = (rerunning(fresh_store()), CountingGateway::default());
     for (attempt, status) in [(1, 503), (2, 503), (3, 201)] {
         let own = gateway.clone();
         let called = call(&layer, "k", move |request| {
@@ -118,7 +118,7 @@ async fn steps_that_were_renamed_or_changed_are_reported_and_nothing_runs() {
 
 #[tokio::test]
 async fn a_finished_step_is_found_in_any_order_and_within_another_one() {
-    let (once, gateway) = (Once::new(fresh_store()), Gateway::default());
+    let (once, gateway) = (Once::new(fresh_store()), CountingGateway::default());
     for order in [["outer", "charge", "label"], ["label", "outer", "charge"], ["charge", "label", "outer"]] {
         let own = gateway.clone();
         let run = work(&once, async move |attempt| {
@@ -141,7 +141,7 @@ async fn a_finished_step_is_found_in_any_order_and_within_another_one() {
 
 #[tokio::test]
 async fn a_step_that_failed_or_was_dropped_may_be_tried_again_with_its_key() {
-    let (once, gateway) = (Once::new(fresh_store()), Gateway::default());
+    let (once, gateway) = (Once::new(fresh_store()), CountingGateway::default());
     let own = gateway.clone();
     let charged = work(&once, async move |attempt| {
         for tries in 1.. {
@@ -164,7 +164,7 @@ async fn a_step_that_failed_or_was_dropped_may_be_tried_again_with_its_key() {
 #[tokio::test(start_paused = true)]
 async fn a_step_is_written_again_until_the_store_is_back_and_reported_if_it_takes_too_long() {
     let (store, layer) = faulty();
-    let (once, gateway) = (Once::from(layer.lease(Duration::from_secs(1)).wait(PATIENCE)), Gateway::default());
+    let (once, gateway) = (Once::from(layer.lease(Duration::from_secs(1)).wait(PATIENCE)), CountingGateway::default());
     let charge = |outages: usize| {
         let (own, store) = (gateway.clone(), Arc::clone(&store));
         work(&once, async move |attempt| {

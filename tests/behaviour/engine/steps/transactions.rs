@@ -74,7 +74,7 @@ async fn work_with_a_transaction_is_polled_only_when_it_was_woken() {
 
 #[tokio::test]
 async fn steps_stay_when_the_writes_in_the_transaction_are_rolled_back() {
-    let (ledger, gateway) = (Ledger::new(), Gateway::default());
+    let (ledger, gateway) = (Ledger::new(), CountingGateway::default());
     let once = Once::transactional(ledger.clone());
     for attempt in 1..=2 {
         let own = gateway.clone();

@@ -10,8 +10,8 @@ async fn its_response_is_stored_only_if_it_knows_all_steps_of_the_retry() {
     let refunded =
         ("step charge; retry { step charge; step refund; fail }", "ran charge, retry { ran refund, 500 }, 409");
     for (slow, expected) in [(replayed, "stored"), (refunded, "interrupted")] {
-        let shop = check(RECOMMENDED, &[slow]).await;
-        assert_eq!(fate(&shop.operator()).await, expected, "{slow:?}");
+        let scenario = check(RECOMMENDED, &[slow]).await;
+        assert_eq!(fate(&scenario.operator()).await, expected, "{slow:?}");
     }
 }
 

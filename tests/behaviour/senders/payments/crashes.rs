@@ -15,7 +15,8 @@ use tokio::time::{advance, pause, resume, timeout};
 use tower_idempotency::store::{Lease, State};
 
 use super::shop::{
-    LOCK_WALLETS, SERVICE, Service, Shop, calls, notifications, paid, printed_app, recipe, record, redeliver_until,
+    LOCK_WALLETS, SERVICE, Service, WebhookShop, calls, notifications, paid, printed_app, recipe, record,
+    redeliver_until,
 };
 use crate::senders::{
     Duration, Store,
@@ -25,7 +26,7 @@ use crate::senders::{
 const DATABASE: &str = "TEST_WEBHOOK_DATABASE";
 
 /// Starts a process that handles `evt_1` until it is killed. Its call to the notification service never returns.
-fn instance(shop: &Shop) -> Running {
+fn instance(shop: &WebhookShop) -> Running {
     let mut command = support::process::command("senders::payments::crashes::handle_an_event");
     Running::start_quietly(command.env(DATABASE, shop.database.url()).stdin(Stdio::piped()))
 }
@@ -43,7 +44,7 @@ async fn handle_an_event() {
 }
 
 /// Checks that an event is blocked for 30 s at most, and skips that time.
-async fn skip_lease(shop: &Shop, event: &str) {
+async fn skip_lease(shop: &WebhookShop, event: &str) {
     let id = record(event);
     let Some(found) = until("the store is up", async || shop.store.lookup(&id).await.ok()).await else { return };
     if let State::InFlight { lease_left } = found.state {
@@ -56,7 +57,7 @@ async fn skip_lease(shop: &Shop, event: &str) {
 
 #[tokio::test]
 async fn a_payment_is_booked_once_after_kill_9_between_its_writes() {
-    let shop = Shop::open().await;
+    let shop = WebhookShop::open().await;
     let lock = shop.pool.hold(LOCK_WALLETS).await;
     let instance = instance(&shop);
     shop.bookings_wait(1).await;
@@ -72,7 +73,7 @@ async fn a_payment_is_booked_once_after_kill_9_between_its_writes() {
 
 #[tokio::test]
 async fn after_kill_9_past_the_commit_the_redelivery_repeats_only_the_call_with_its_key() {
-    let shop = Shop::open().await;
+    let shop = WebhookShop::open().await;
     let instance = instance(&shop);
     let key = iter::from_fn(|| instance.next_line()).find_map(|line| line.strip_prefix("notified ").map(str::to_owned));
     drop(instance);
@@ -98,7 +99,7 @@ async fn a_restart_of_the_database_loses_and_doubles_no_payment_whose_call_fails
 /// Stops the database while one event is past its commit, and another is between its writes.
 async fn check_restart(during_outage: Service) {
     let server = postgres::Server::own();
-    let shop = Shop::on(server.database().await).await;
+    let shop = WebhookShop::on(server.database().await).await;
     let committed = paid("evt_1", "pi_1");
     let halfway = paid("evt_2", "pi_2");
     let has_crashed = Cell::new(false);
@@ -135,7 +136,7 @@ async fn check_restart(during_outage: Service) {
 
 #[tokio::test]
 async fn a_call_that_hangs_holds_its_event_for_two_minutes_at_most() {
-    let shop = Shop::open().await;
+    let shop = WebhookShop::open().await;
     let event = paid("evt_1", "pi_1");
     SERVICE.set(Service::Hangs);
     let hanging = async {
@@ -162,7 +163,7 @@ async fn a_call_that_hangs_holds_its_event_for_two_minutes_at_most() {
 
 #[tokio::test]
 async fn the_caller_can_drain_a_handler_whose_sender_has_disconnected() {
-    let shop = Shop::open().await;
+    let shop = WebhookShop::open().await;
     let (app, layer) = recipe::payments(shop.database.pool(5).await, ENDPOINT, SECRET.to_owned()).await.unwrap();
     let event = paid("evt_1", "pi_1");
     SERVICE.set(Service::Hangs);
@@ -179,7 +180,7 @@ async fn the_caller_can_drain_a_handler_whose_sender_has_disconnected() {
 #[tokio::test]
 async fn a_booked_event_is_stuck_after_five_minutes_without_a_redelivery_which_still_finishes_it() {
     let (log, _guard) = Log::start();
-    let shop = Shop::open().await;
+    let shop = WebhookShop::open().await;
     let (app, layer) = recipe::payments(shop.database.pool(5).await, ENDPOINT, SECRET.to_owned()).await.unwrap();
     let event = paid("evt_1", "pi_1");
     SERVICE.set(Service::Fails);

@@ -11,7 +11,7 @@ use sqlx::{PgPool, query, query_scalar};
 use support::{log::Log, sql::SqlPool};
 use tower_idempotency::Outcome;
 
-use super::shop::{Shop, notifications, paid, recipe, redeliver_until};
+use super::shop::{WebhookShop, notifications, paid, recipe, redeliver_until};
 use crate::senders::{
     recipes::stripe::stripe,
     stripe::{ENDPOINT, PATH, SECRET},
@@ -48,7 +48,7 @@ async fn refund(attempt: Attempt, pool: PgPool, refund: &Value) -> Result<Outcom
     Ok(Outcome::Done)
 }
 
-async fn deploy_refunds(shop: &Shop) -> Router {
+async fn deploy_refunds(shop: &WebhookShop) -> Router {
     shop.pool.run("create table refunds (id text primary key)").await;
     let layer = stripe(shop.store.clone(), ENDPOINT, SECRET.to_owned()).resumable();
     Router::new().route(PATH, post(with_refunds)).route_layer(layer).with_state(shop.pool.clone())
@@ -68,7 +68,7 @@ fn without_wallet(event: &str, payment: &str) -> Value {
 
 #[tokio::test]
 async fn an_ignored_event_is_handled_if_it_is_resent_after_its_handler_was_written() {
-    let shop = Shop::open().await;
+    let shop = WebhookShop::open().await;
     let refund = refunded("evt_2", "re_1", Some("pi_wallet"));
     redeliver_until(200, &shop.app, &paid("evt_1", "pi_wallet")).await;
     redeliver_until(200, &shop.app, &refund).await;
@@ -83,7 +83,7 @@ async fn an_ignored_event_is_handled_if_it_is_resent_after_its_handler_was_writt
 
 #[tokio::test]
 async fn a_payment_for_something_else_reaches_a_later_handler_if_it_is_resent() {
-    let shop = Shop::open().await;
+    let shop = WebhookShop::open().await;
     let subscription = without_wallet("evt_1", "pi_subscription");
     redeliver_until(200, &shop.app, &subscription).await;
 
@@ -94,7 +94,7 @@ async fn a_payment_for_something_else_reaches_a_later_handler_if_it_is_resent() 
 
 #[tokio::test]
 async fn an_early_refund_waits_for_its_payment_and_one_for_something_else_is_acknowledged() {
-    let shop = Shop::open().await;
+    let shop = WebhookShop::open().await;
     let app = deploy_refunds(&shop).await;
     let early = refunded("evt_1", "re_1", Some("pi_wallet"));
     redeliver_until(500, &app, &early).await;
@@ -115,7 +115,7 @@ async fn an_early_refund_waits_for_its_payment_and_one_for_something_else_is_ack
 #[tokio::test]
 async fn a_connect_endpoint_credits_only_the_live_payments_of_trusted_accounts() {
     let (log, _guard) = Log::start();
-    let shop = Shop::open().await;
+    let shop = WebhookShop::open().await;
     let connected = |id: &str, account: &str, livemode: bool| {
         let mut event = paid(id, id);
         event["account"] = account.into();
@@ -136,7 +136,7 @@ async fn a_connect_endpoint_credits_only_the_live_payments_of_trusted_accounts()
 /// Such an endpoint has its own secret, and gets the events of only one mode.
 #[tokio::test]
 async fn a_test_endpoint_of_your_own_account_credits_test_payments() {
-    let shop = Shop::open().await;
+    let shop = WebhookShop::open().await;
     let mut event = paid("evt_1", "pi_1");
     event["livemode"] = false.into();
     redeliver_until(200, &shop.app, &event).await;

@@ -72,7 +72,7 @@ async fn open() {
 }
 
 async fn serve(setup: Setup, store: Arc<dyn Store>, seats: Box<dyn Seats>) {
-    let shop: &'static Shop = Box::leak(Box::new(Shop { gateway: Caller::of_this_instance(), seats }));
+    let shop: &'static TicketShop = Box::leak(Box::new(TicketShop { gateway: Caller::of_this_instance(), seats }));
     let plain = || IdempotencyLayer::new(Arc::clone(&store)).lease(Duration::from_secs(1));
     let layer = plain()
         .resumable()
@@ -95,7 +95,11 @@ async fn serve(setup: Setup, store: Arc<dyn Store>, seats: Box<dyn Seats>) {
 
 type Reply = Result<(StatusCode, String), AnyError>;
 
-async fn buy(attempt: Attempt, State(shop): State<&'static Shop>, Json((number, show)): Json<(usize, i64)>) -> Reply {
+async fn buy(
+    attempt: Attempt,
+    State(shop): State<&'static TicketShop>,
+    Json((number, show)): Json<(usize, i64)>,
+) -> Reply {
     let check = async || shop.seats.check(number, show).await.map_err(|error| format!("{CHECK_FAILED}: {error}"));
     match attempt.decide("order", check).await? {
         Some(order) => fulfil(attempt, shop, order).await,
@@ -103,7 +107,7 @@ async fn buy(attempt: Attempt, State(shop): State<&'static Shop>, Json((number, 
     }
 }
 
-async fn fulfil(attempt: Attempt, shop: &'static Shop, order: Order) -> Reply {
+async fn fulfil(attempt: Attempt, shop: &'static TicketShop, order: Order) -> Reply {
     let call = |action| shop.gateway.call(&attempt, order.number, action);
     let charge = attempt.step("charge", |key| call(Action::Charge(key))).await?;
     if charge.is_empty() {
@@ -119,7 +123,8 @@ async fn fulfil(attempt: Attempt, shop: &'static Shop, order: Order) -> Reply {
     Ok((StatusCode::CREATED, charge))
 }
 
-struct Shop {
+/// The state of the handler and of its recovery.
+struct TicketShop {
     gateway: Caller,
     seats: Box<dyn Seats>,
 }

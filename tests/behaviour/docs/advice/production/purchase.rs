@@ -23,13 +23,14 @@ use super::{
 const PRICE: &str = "1999199919";
 const SALE: &str = "7007007007";
 
-struct Shop {
+/// The database and the gateway behind the page's handler.
+struct PurchaseShop {
     pool: PgPool,
     store: PostgresStore,
     gateway: FakeGateway,
 }
 
-impl Shop {
+impl PurchaseShop {
     async fn open() -> Self {
         let pool = postgres::schema().await.pool(4).await;
         pool.run(&format!(
@@ -83,7 +84,7 @@ async fn purchase(app: &Router, key: &str, card: &str) -> Answer {
 #[tokio::test]
 async fn after_a_lost_reply_a_retry_books_one_charge_at_the_first_price() {
     for change in ["update items set cents = 1", "delete from items"] {
-        let shop = Shop::open().await;
+        let shop = PurchaseShop::open().await;
         let app = shop.printed(PATIENCE);
         shop.gateway.fail_next(Fault::LoseReply);
         assert_eq!(purchase(&app, "k", "visa").await.status, 503);
@@ -96,7 +97,7 @@ async fn after_a_lost_reply_a_retry_books_one_charge_at_the_first_price() {
 
 #[tokio::test]
 async fn after_an_interruption_behind_the_commit_a_retry_neither_calls_nor_books_again() {
-    let shop = Shop::open().await;
+    let shop = PurchaseShop::open().await;
     assert_eq!(purchase(&shop.guard(interrupted(shop.routes())), "k", "visa").await.status, 502);
     assert_eq!(purchase(&shop.guard(shop.routes()), "k", "visa").await.text(), SALE);
     assert_eq!(shop.gateway.calls("visa"), 1);
@@ -106,7 +107,7 @@ async fn after_an_interruption_behind_the_commit_a_retry_neither_calls_nor_books
 /// After a 400, the client would pay again under a new key.
 #[tokio::test]
 async fn the_rejected_repeat_of_a_charge_gets_the_handlers_503_in_a_rerun_and_without_a_record() {
-    let shop = Shop::open().await;
+    let shop = PurchaseShop::open().await;
     let store = Arc::new(Faulty::new(shop.store.clone()));
     let app = guard_with(layer(Arc::clone(&store)).on_outage(OnOutage::Proceed), shop.routes());
     shop.gateway.fail_next(Fault::LoseReply);
@@ -121,7 +122,7 @@ async fn the_rejected_repeat_of_a_charge_gets_the_handlers_503_in_a_rerun_and_wi
 
 #[tokio::test]
 async fn a_charged_purchase_is_booked_although_another_one_has_used_up_the_quota() {
-    let shop = Shop::open().await;
+    let shop = PurchaseShop::open().await;
     let quota = Quota { credits: 1, spent: Runs::default() };
     let app = shop.guard(shop.routes().route_layer(from_fn(check_quota))).layer(Extension(quota));
     shop.pool.run("alter table sales add constraint outage check (false)").await;
@@ -136,7 +137,7 @@ async fn a_charged_purchase_is_booked_although_another_one_has_used_up_the_quota
 }
 
 /// Makes ten purchases during a gateway outage, and retries each afterwards. Returns how many cards are charged.
-async fn charges_after_an_outage(shop: &Shop, app: &Router) -> usize {
+async fn charges_after_an_outage(shop: &PurchaseShop, app: &Router) -> usize {
     let cards = Vec::from_iter((0..10).map(|number| format!("visa-{number}")));
     for card in &cards {
         shop.gateway.fail_all(card, Fault::LoseRequest);
@@ -151,7 +152,7 @@ async fn charges_after_an_outage(shop: &Shop, app: &Router) -> usize {
 
 #[tokio::test]
 async fn reruns_exceed_the_printed_quota() {
-    let shop = Shop::open().await;
+    let shop = PurchaseShop::open().await;
     let quota = Quota { credits: 3, spent: Runs::default() };
     let app = shop.guard(shop.routes().route_layer(from_fn(check_quota))).layer(Extension(quota));
     assert_eq!(charges_after_an_outage(&shop, &app).await, 10);
@@ -175,7 +176,7 @@ async fn reruns_do_not_exceed_a_quota_in_a_commit() {
         }
     }
 
-    let shop = Shop::open().await;
+    let shop = PurchaseShop::open().await;
     shop.pool.run("create table quotas as select 3 as credits").await;
     let app = shop.guard(shop.routes().route_layer(from_fn(take_credit))).layer(Extension(shop.pool.clone()));
     assert_eq!(charges_after_an_outage(&shop, &app).await, 3);
@@ -184,7 +185,7 @@ async fn reruns_do_not_exceed_a_quota_in_a_commit() {
 
 #[tokio::test]
 async fn the_recovery_books_a_charge_that_nobody_retries_and_a_late_retry_gets_its_response() {
-    let shop = Shop::open().await;
+    let shop = PurchaseShop::open().await;
     let app = shop.printed(Duration::from_millis(100));
     shop.gateway.fail_next(Fault::LoseReply);
     assert_eq!(purchase(&app, "k", "visa").await.status, 503);
@@ -198,7 +199,7 @@ async fn the_recovery_books_a_charge_that_nobody_retries_and_a_late_retry_gets_i
 
 #[tokio::test]
 async fn without_the_recovery_a_charge_that_nobody_retries_is_reported_as_stuck() {
-    let shop = Shop::open().await;
+    let shop = PurchaseShop::open().await;
     let (log, _guard) = Log::start();
     let app = guard_with(layer(shop.store.clone()).recover_after(Duration::from_millis(100)), shop.routes());
     shop.gateway.fail_next(Fault::LoseReply);
@@ -209,7 +210,7 @@ async fn without_the_recovery_a_charge_that_nobody_retries_is_reported_as_stuck(
 #[tokio::test]
 async fn the_encrypted_store_hides_decisions_step_results_and_receipts() {
     for is_encrypted in [false, true] {
-        let shop = Shop::open().await;
+        let shop = PurchaseShop::open().await;
         let routes = interrupted(shop.routes());
         let app = match is_encrypted {
             true => shop.guard(routes),

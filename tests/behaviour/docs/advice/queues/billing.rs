@@ -11,7 +11,7 @@ use super::{shop::*, *};
 
 #[tokio::test]
 async fn concurrent_duplicates_at_two_consumers_charge_and_book_an_order_once() {
-    let mut shop = Shop::open().await;
+    let mut shop = QueueShop::open().await;
     let order = shop.failing_order(Fault::PauseAfter);
     let first = shop.deliver(order.payload(), NO_LIMIT);
     shop.gateway.await_calls(&order.card, 1).await;
@@ -31,7 +31,7 @@ async fn concurrent_duplicates_at_two_consumers_charge_and_book_an_order_once() 
 
 #[tokio::test]
 async fn a_duplicate_after_four_weeks_does_not_book_again() {
-    let shop = Shop::open().await;
+    let shop = QueueShop::open().await;
     let order = Order::new();
     shop.deliver(order.payload(), NO_LIMIT).await;
 
@@ -45,7 +45,7 @@ async fn a_duplicate_after_four_weeks_does_not_book_again() {
 
 #[tokio::test]
 async fn one_redelivery_after_kill_9_books_the_first_charge_at_its_price() {
-    let shop = Shop::open().await;
+    let shop = QueueShop::open().await;
     let order = Order::new();
     shop.kill_during_charge(&order, SHORT_LEASE).await;
 
@@ -57,7 +57,7 @@ async fn one_redelivery_after_kill_9_books_the_first_charge_at_its_price() {
 
 #[tokio::test]
 async fn a_crash_at_any_point_charges_and_books_an_order_once() {
-    let shop = Arc::new(Shop::open().await);
+    let shop = Arc::new(QueueShop::open().await);
     let report = crash::test_async(async |process| {
         let shop = Arc::clone(&shop);
         let url = shop.database.url().to_owned();
@@ -80,7 +80,7 @@ async fn a_crash_at_any_point_charges_and_books_an_order_once() {
 #[tokio::test]
 async fn a_database_restart_neither_repeats_a_charge_nor_makes_a_dead_letter_of_a_waiting_order() {
     let server = Server::own();
-    let shop = Shop::with_outages(&server).await;
+    let shop = QueueShop::with_outages(&server).await;
     let running = shop.failing_order(Fault::PauseAfter);
     let interrupted = shop.deliver(running.payload(), NO_LIMIT);
     shop.gateway.await_calls(&running.card, 1).await;
@@ -108,7 +108,7 @@ async fn a_database_restart_neither_repeats_a_charge_nor_makes_a_dead_letter_of_
 
 #[tokio::test]
 async fn a_lost_reply_is_retried_with_the_same_gateway_key() {
-    let shop = Shop::open().await;
+    let shop = QueueShop::open().await;
     let order = shop.failing_order(Fault::LoseReply);
     let finished = shop.deliver(order.payload(), NO_LIMIT);
 
@@ -121,7 +121,7 @@ async fn a_lost_reply_is_retried_with_the_same_gateway_key() {
 
 #[tokio::test]
 async fn the_loop_charges_each_order_once_despite_duplicates() {
-    let shop = Shop::open().await;
+    let shop = QueueShop::open().await;
     let orders = [Order::new(), Order::new()];
     let payloads = Vec::from_iter(orders.iter().cycle().take(6).map(Order::payload));
     let deliveries = broker::deliver(payloads, support::servers::PATIENCE);

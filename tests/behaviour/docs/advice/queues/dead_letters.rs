@@ -7,7 +7,7 @@ use super::{shop::*, *};
 
 #[tokio::test]
 async fn a_message_that_no_retry_can_help_is_a_dead_letter_at_once() {
-    let shop = Shop::open().await;
+    let shop = QueueShop::open().await;
     let order = Order::new();
     shop.deliver(order.payload(), NO_LIMIT).await;
     let other_item = Order { item: "table".to_owned(), ..order.clone() };
@@ -26,7 +26,7 @@ async fn a_message_that_no_retry_can_help_is_a_dead_letter_at_once() {
 async fn an_order_that_keeps_failing_panicking_or_hanging_is_a_dead_letter_and_pays_once_when_it_is_sent_again() {
     let _guard = panic_after_garbled_reply();
     join_all([Fault::LoseReply, Fault::GarbleReply, Fault::PauseAfter].map(async |fault| {
-        let mut shop = Shop::open().await;
+        let mut shop = QueueShop::open().await;
         let order = shop.failing_order(fault);
         let patient = shop.once.clone();
         if fault == Fault::PauseAfter {
@@ -50,7 +50,7 @@ async fn an_order_that_keeps_failing_panicking_or_hanging_is_a_dead_letter_and_p
 
 #[tokio::test]
 async fn an_unknown_item_is_a_dead_letter_that_keeps_its_cause_and_charges_nothing() {
-    let shop = Shop::open().await;
+    let shop = QueueShop::open().await;
     let order = Order { item: "sofa".to_owned(), ..Order::new() };
 
     shop.deliver(order.payload(), Duration::ZERO).await;
@@ -63,7 +63,7 @@ async fn an_unknown_item_is_a_dead_letter_that_keeps_its_cause_and_charges_nothi
 
 #[tokio::test]
 async fn the_recovery_books_a_dead_letter_whose_card_was_charged() {
-    let mut shop = Shop::open().await;
+    let mut shop = QueueShop::open().await;
     shop.once = shop.once.recover_after(Duration::from_millis(100));
     let order = shop.failing_order(Fault::LoseReply);
     shop.deliver(order.payload(), Duration::ZERO).await;
@@ -79,7 +79,7 @@ async fn the_recovery_books_a_dead_letter_whose_card_was_charged() {
 #[tokio::test]
 async fn a_dead_letter_is_not_acknowledged_before_the_database_has_saved_it() {
     let server = Server::own();
-    let shop = Shop::with_outages(&server).await;
+    let shop = QueueShop::with_outages(&server).await;
     let (log, _guard) = Log::start();
     server.stop().await;
 
@@ -113,7 +113,7 @@ mod quoting {
 
 #[tokio::test]
 async fn an_error_that_contains_nul_is_saved_with_its_dead_letter() {
-    let shop = Shop::open().await;
+    let shop = QueueShop::open().await;
     let payload = Order::new().payload();
     let printed = shop.printed();
     let finished = quoting::consumer::finish(&shop.once, &printed, &payload, Duration::ZERO);

@@ -18,7 +18,7 @@ fn partition_of(orders: &[Order]) -> Shared {
     Arc::new(Mutex::new(Partition { payloads, ..Partition::default() }))
 }
 
-fn join(shop: &Shop, partition: &Shared) -> JoinHandle<anyhow::Result<()>> {
+fn join(shop: &QueueShop, partition: &Shared) -> JoinHandle<anyhow::Result<()>> {
     let once = shop.once.clone();
     let shop = shop.printed();
     let config = ClientConfig::of(partition);
@@ -36,7 +36,7 @@ async fn await_end(partition: &Shared) {
 #[tokio::test]
 async fn a_database_outage_loses_no_order_of_a_partition() {
     let server = Server::own();
-    let shop = Shop::with_outages(&server).await;
+    let shop = QueueShop::with_outages(&server).await;
     let orders = [shop.failing_order(Fault::PauseAfter), Order::new(), Order::new()];
     let partition = partition_of(&orders);
     let (log, _guard) = Log::start();
@@ -57,7 +57,7 @@ async fn a_database_outage_loses_no_order_of_a_partition() {
 
 #[tokio::test]
 async fn the_next_consumer_gets_the_message_that_a_stopped_one_had_not_finished() {
-    let shop = Shop::open().await;
+    let shop = QueueShop::open().await;
     let orders = [Order::new(), shop.failing_order(Fault::LoseReply), Order::new()];
     let partition = partition_of(&orders);
     let first = join(&shop, &partition);
@@ -76,7 +76,7 @@ async fn the_next_consumer_gets_the_message_that_a_stopped_one_had_not_finished(
 
 #[tokio::test]
 async fn a_rebalance_and_a_message_without_a_payload_do_not_stop_the_consumer() {
-    let shop = Shop::open().await;
+    let shop = QueueShop::open().await;
     let order = Order::new();
     let payloads = vec![None, Some(order.payload())];
     let errors = [Severity::Transient].into();
@@ -91,7 +91,7 @@ async fn a_rebalance_and_a_message_without_a_payload_do_not_stop_the_consumer() 
 
 #[tokio::test]
 async fn a_fatal_error_ends_the_consumer() {
-    let shop = Shop::open().await;
+    let shop = QueueShop::open().await;
     let partition = partition_of(&[]);
     partition.lock().unwrap().errors.push_back(Severity::Fatal);
 

@@ -17,7 +17,7 @@ async fn run_due_jobs(once: &Once, shop: &orders::Shop) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn start_worker(once: Once, shop: &Shop) {
+fn start_worker(once: Once, shop: &QueueShop) {
     let once = once.no_wait();
     let shop = shop.printed();
     tokio::spawn(async move {
@@ -31,7 +31,7 @@ fn start_worker(once: Once, shop: &Shop) {
 }
 
 /// Adds the jobs so that they are due in this order.
-async fn add_jobs(shop: &Shop, orders: &[Order]) {
+async fn add_jobs(shop: &QueueShop, orders: &[Order]) {
     let pool = shop.database.pool(1).await;
     query("create table jobs (id bigint, payload bytea, due timestamptz, error text)").execute(&pool).await.unwrap();
     let insert = "insert into jobs select id, payload, to_timestamp(id) \
@@ -40,14 +40,14 @@ async fn add_jobs(shop: &Shop, orders: &[Order]) {
 }
 
 /// Skips the delay of postponed jobs, until none is left.
-async fn await_no_jobs(shop: &Shop) {
+async fn await_no_jobs(shop: &QueueShop) {
     let hurry = || query("update jobs set due = now()").execute(&shop.pool);
     until("no job is left", async || hurry().await.ok().filter(|done| done.rows_affected() == 0)).await;
 }
 
 #[tokio::test]
 async fn the_key_of_a_killed_worker_delays_no_other_row_and_is_resumed_after_its_lease() {
-    let shop = Shop::open().await;
+    let shop = QueueShop::open().await;
     let hour = Duration::from_secs(3600);
     let orders = [Order::new(), Order::new(), Order::new()];
     add_jobs(&shop, &orders).await;
@@ -66,7 +66,7 @@ async fn the_key_of_a_killed_worker_delays_no_other_row_and_is_resumed_after_its
 
 #[tokio::test]
 async fn a_full_batch_of_failing_rows_blocks_no_later_row() {
-    let shop = Shop::open().await;
+    let shop = QueueShop::open().await;
     let _guard = panic_after_garbled_reply();
     let mut orders = vec![shop.failing_order(Fault::GarbleReply)];
     // These IDs are not valid keys.
@@ -83,7 +83,7 @@ async fn a_full_batch_of_failing_rows_blocks_no_later_row() {
 #[tokio::test]
 async fn two_workers_pay_each_row_once_through_a_database_restart() {
     let server = Server::own();
-    let shop = Shop::with_outages(&server).await;
+    let shop = QueueShop::with_outages(&server).await;
     let orders = [Order::new(), shop.failing_order(Fault::PauseAfter), Order::new()];
     add_jobs(&shop, &orders).await;
     let (log, _guard) = Log::start();

@@ -18,7 +18,7 @@ const WRITES: [Operation; 4] = [Operation::Claim, Operation::Renew, Operation::C
 /// A process, with its own connection to the store.
 #[derive(Clone)]
 pub(super) struct Instance {
-    shop: Shop,
+    scenario: Scenario,
     store: Arc<Faulty<Arc<Hooked<Database>>>>,
 }
 
@@ -44,8 +44,8 @@ struct Context {
 }
 
 impl Instance {
-    pub(super) fn of(shop: Shop) -> Self {
-        Self { store: Arc::new(Faulty::new(shop.database.clone())), shop }
+    pub(super) fn of(scenario: Scenario) -> Self {
+        Self { store: Arc::new(Faulty::new(scenario.database.clone())), scenario }
     }
 
     pub(super) fn store(&self) -> Arc<dyn Store> {
@@ -79,7 +79,7 @@ impl Context {
     }
 
     async fn execute(&self, statement: Statement) -> Result<(), Stop> {
-        let Self { instance: Instance { shop, store }, attempt, .. } = self;
+        let Self { instance: Instance { scenario, store }, attempt, .. } = self;
         let fail_all = |operation| store.fail_all(operation, Fault::BeforeEffect);
         match statement {
             Step(name, body) => self.end(name, attempt.step(name, |_| self.work(name, body)).await)?,
@@ -97,7 +97,7 @@ impl Context {
                 Err(OnceError::Refused(rejection)) => return Err(self.rejected(key, &rejection)),
                 Err(error) => return Err(self.rejected(key, &error)),
             },
-            Unpolled(key) => shop.unpolled.lock().unwrap().push(self.nest(key, &[]).map(drop).boxed()),
+            Unpolled(key) => scenario.unpolled.lock().unwrap().push(self.nest(key, &[]).map(drop).boxed()),
             Skip(name) => attempt.skip_step(name),
             Retract(name) => attempt.retract_step(name),
             Read(name) => _ = attempt.step_result::<serde_json::Value>(name).await.unwrap(),
@@ -115,7 +115,7 @@ impl Context {
             Sleep(time) => sleep(time).await,
             Timeout(time, body) => match timeout(time, self.run(body)).await {
                 Ok(ended) => ended?,
-                Err(_) => shop.note("timed out"),
+                Err(_) => scenario.note("timed out"),
             },
             SendTransaction => self.send(),
             Arrive(name) => _ = self.arrive(name).await,
@@ -124,26 +124,26 @@ impl Context {
                 return Err(FAILURE);
             }
             Retry(body) => {
-                end_lease_of(&*shop.database, &shop.id()).await;
-                let other = Shop { events: Arc::default(), ..shop.clone() };
+                end_lease_of(&*scenario.database, &scenario.id()).await;
+                let other = Scenario { events: Arc::default(), ..scenario.clone() };
                 let report = tokio::spawn(other.attempt(Entry::Handler, body)).await.unwrap();
-                shop.note(format!("retry {{ {report} }}"));
+                scenario.note(format!("retry {{ {report} }}"));
             }
             Outage => WRITES.into_iter().chain([Operation::Lookup]).for_each(fail_all),
             FailAll(operation) => fail_all(operation),
             FailNext(operation, fault) => store.fail_next(operation, fault),
             Heal => store.heal(),
             LoseRecord => {
-                let token = shop.record().await.token;
-                assert_eq!(shop.database.release(&shop.id(), token).await.unwrap(), Fenced::Applied);
+                let token = scenario.record().await.token;
+                assert_eq!(scenario.database.release(&scenario.id(), token).await.unwrap(), Fenced::Applied);
             }
-            ClearHeader(name) => shop.rewrite(name, "").await,
+            ClearHeader(name) => scenario.rewrite(name, "").await,
         }
         Ok(())
     }
 
     async fn work(&self, name: Name, body: Block) -> Result<Output, Stop> {
-        self.instance.shop.note(format!("ran {name}"));
+        self.instance.scenario.note(format!("ran {name}"));
         match self.run(body).await {
             Err(Stop::Unserializable) => Ok(Output::Unserializable),
             Err(Stop::TooLarge) => Ok(Output::Text("x".repeat(LONGEST_LIST))),
@@ -163,20 +163,20 @@ impl Context {
 
     fn send(&self) {
         let (name, receipt) = self.commit.as_ref().unwrap();
-        self.instance.shop.sent.lock().unwrap().insert(name, receipt.statement(&Ok(())));
+        self.instance.scenario.sent.lock().unwrap().insert(name, receipt.statement(&Ok(())));
     }
 
     async fn arrive(&self, name: Name) -> Result<(), Stop> {
-        let shop = &self.instance.shop;
-        let statement = shop.sent.lock().unwrap().remove(name).expect("`arrive` needs a `send`");
-        let has_committed = shop.database.execute(&shop.id(), &statement).await;
-        has_committed.then(|| shop.note(format!("committed {name}"))).ok_or(FAILURE)
+        let scenario = &self.instance.scenario;
+        let statement = scenario.sent.lock().unwrap().remove(name).expect("`arrive` needs a `send`");
+        let has_committed = scenario.database.execute(&scenario.id(), &statement).await;
+        has_committed.then(|| scenario.note(format!("committed {name}"))).ok_or(FAILURE)
     }
 
     fn nest(&self, key: Name, body: Block) -> BoxFuture<'static, Result<Ran<Output>, OnceError<Stop>>> {
         let instance = self.instance.clone();
         let work = async move |attempt| instance.context(attempt).work(key, body).await;
-        self.instance.shop.once.key("nested", key).run(work).boxed()
+        self.instance.scenario.once.key("nested", key).run(work).boxed()
     }
 
     fn end<T>(&self, name: Name, result: Result<T, StepError<Stop>>) -> Result<(), Stop> {
@@ -190,7 +190,7 @@ impl Context {
     /// Notes the variant of an error of the layer.
     fn rejected(&self, name: Name, error: &dyn Debug) -> Stop {
         let variant = String::from_iter(format!("{error:?}").chars().take_while(char::is_ascii_alphabetic));
-        self.instance.shop.note(format!("{name} got {variant}"));
+        self.instance.scenario.note(format!("{name} got {variant}"));
         FAILURE
     }
 }
