@@ -46,24 +46,26 @@ async fn check_drivers(url: &str, root: &str) -> Result<(), Box<dyn Error>> {
     checker.check("sqlx 0.8", sqlx_0_8::PgPool::connect(url).await?, with_sqlx_0_8::charge).await?;
     timeouts::check(url).await?;
     existing::check(url).await?;
-    checker.check("an existing service", sqlx_0_8::PgPool::connect(url).await?, |attempt, pool, cents| async move {
-        existing::run_transfer(attempt, pool, cents).await.map_err(|error| match error {
-            existing::ApiError::Database(sqlx_0_8::Error::Protocol(text)) if text == "Lost" => StepError::Lost,
-            error => StepError::Failed(error),
+    checker
+        .check("an existing service", sqlx_0_8::PgPool::connect(url).await?, |attempt, pool, cents| async move {
+            existing::run_transfer(attempt, pool, cents).await.map_err(|error| match error {
+                existing::ApiError::Database(sqlx_0_8::Error::Protocol(text)) if text == "Lost" => StepError::Lost,
+                error => StepError::Failed(error),
+            })
         })
-    })
-    .await?;
+        .await?;
     checker.check("sqlx 0.9", checker.pool.clone(), with_sqlx_0_9::charge).await?;
     checker.check("SeaORM 1", sea_orm_1::Database::connect(url).await?, with_sea_orm_1::charge).await?;
     checker.check("SeaORM 2", sea_orm_2::Database::connect(url).await?, with_sea_orm_2::charge).await?;
     let pool = deadpool_postgres::Pool::builder(Manager::new(url.parse()?, NoTls)).build()?;
     checker.check("deadpool", pool, with_deadpool::charge).await?;
     checker.check("Diesel", r2d2::Pool::new(r2d2::ConnectionManager::new(url))?, with_diesel::charge).await?;
-    checker.check("diesel-async", url.to_owned(), |attempt, url: String, amount| async move {
-        let mut connection = AsyncPgConnection::establish(&url).await.expect("the server runs");
-        with_diesel_async::charge(attempt, &mut connection, amount).await
-    })
-    .await
+    checker
+        .check("diesel-async", url.to_owned(), |attempt, url: String, amount| async move {
+            let mut connection = AsyncPgConnection::establish(&url).await.expect("the server runs");
+            with_diesel_async::charge(attempt, &mut connection, amount).await
+        })
+        .await
 }
 
 /// Runs the recipe of each driver, and observes its table through a separate pool.

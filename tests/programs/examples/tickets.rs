@@ -305,9 +305,8 @@ async fn a_ticket_whose_booking_fails_for_a_moment_is_finished_by_its_retry() {
         let shop = Tickets::new().await;
         let lock = shop.pool.hold("lock table payments in exclusive mode").await;
         let first = tokio::spawn(send(shop.click_request("anna", CLICK)));
-        shop.pool
-            .run(&format!("select pg_{failure}_backend({})", blocked_session(&*shop.pool, "payments").await))
-            .await;
+        let session = blocked_session(&*shop.pool, "payments").await;
+        shop.pool.run(&format!("select pg_{failure}_backend({session})")).await;
         assert!(matches!(first.await.unwrap(), Ok((500 | 503, false, _))));
         drop(lock);
         let retry = shop.click("anna", CLICK).await;
