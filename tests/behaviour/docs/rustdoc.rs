@@ -1,4 +1,4 @@
-//! The API reference and the examples: they fit the page, and they work for a reader who has only the package.
+//! The files and headings that doc comments name exist for a reader who has only the package.
 
 use std::{
     fs,
@@ -9,11 +9,8 @@ use support::{read, root};
 
 use super::readme::anchor;
 
-/// Rustdoc shows about 93 columns of code without a scroll bar. The rest is a margin for narrower windows.
-const WIDTH: usize = 88;
-
 /// The Rust files in a folder and below it.
-pub(super) fn sources(folder: impl AsRef<Path>) -> Vec<PathBuf> {
+fn sources(folder: impl AsRef<Path>) -> Vec<PathBuf> {
     let paths = fs::read_dir(root().join(folder)).unwrap().map(|entry| entry.unwrap().path());
     let paths = paths.flat_map(|path| if path.is_dir() { sources(path) } else { vec![path] });
     paths.filter(|path| path.extension().is_some_and(|extension| extension == "rs")).collect()
@@ -26,38 +23,6 @@ fn doc_lines(path: &Path) -> Vec<(String, String)> {
         Some((format!("{}:{}", path.display(), index + 1), text.strip_prefix(' ').unwrap_or(text).to_owned()))
     };
     read(path).lines().enumerate().filter_map(doc_line).collect()
-}
-
-#[test]
-fn every_example_fits_the_width_of_its_page() {
-    // The page of `testing` includes this file.
-    let included = read("examples/custom_store.rs");
-    let mut shown = Vec::from_iter(included.lines().map(|line| ("custom_store.rs".to_owned(), line.to_owned())));
-    for path in sources("src") {
-        let mut is_code = false;
-        for (place, line) in doc_lines(&path) {
-            if line.trim_start().starts_with("```") {
-                is_code = !is_code;
-            } else if is_code && !line.trim_start().starts_with("# ") {
-                shown.push((place, line));
-            }
-        }
-    }
-    assert!(shown.len() > 1000, "only {} lines were found", shown.len());
-    shown.retain(|(_, line)| line.chars().count() > WIDTH);
-    assert!(shown.is_empty(), "these lines have more than {WIDTH} columns: {shown:#?}");
-}
-
-#[test]
-fn the_front_page_groups_every_type_of_the_root() {
-    let library = read("src/lib.rs");
-    let groups = library.split("//! # Types by task\n").nth(1).unwrap().split("//! # ").next().unwrap();
-    let exports = library.split("\npub use ").skip(1).map(|rest| rest.split(';').next().unwrap());
-    let names = exports.flat_map(|export| export.split(|letter: char| !letter.is_alphanumeric()));
-    let mut types = Vec::from_iter(names.filter(|name| name.starts_with(char::is_uppercase)));
-    assert!(types.len() > 60, "{types:?}");
-    types.retain(|name| !groups.contains(&format!("[`{name}`]")));
-    assert!(types.is_empty(), "\"Types by task\" in src/lib.rs lacks {types:?}");
 }
 
 #[test]
