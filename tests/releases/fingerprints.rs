@@ -9,10 +9,7 @@ use support::sockets::Answer;
 use super::{
     dumps::{Database, STORES},
     orders::{Responses, assert_replays, describe, report},
-    program::{
-        Instance, SHOP, add_golden, built_release, read_golden, released, releases, releases_after, releases_since,
-        to_dump,
-    },
+    program::{Instance, SHOP, add_golden, read_golden, released, releases, releases_after, releases_since, to_dump},
 };
 
 /// The options of the shop, and the features of a request whose fingerprint has changed.
@@ -125,14 +122,13 @@ async fn the_previous_release_recognizes_each_fingerprint_of_this_version() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs scripts/check-releases --dump"]
 async fn add_missing_dumps() {
-    for (release, program) in [(built_release(), released("shop")), to_dump("shop", SHOP)] {
-        for store in STORES {
-            let (database, responses) = write(&program, store).await;
-            let responses = serde_json::to_string_pretty(&responses).unwrap() + "\n";
-            add_golden(release, &format!("fingerprints-{store}.dump"), &database.dump());
-            add_golden(release, "fingerprints.json", &responses);
-            assert_eq!(responses, read_golden(release, "fingerprints.json"), "all stores give the same responses");
-        }
+    let (release, program) = to_dump("shop", SHOP);
+    for store in STORES {
+        let (database, responses) = write(&program, store).await;
+        let responses = serde_json::to_string_pretty(&responses).unwrap() + "\n";
+        add_golden(release, &format!("fingerprints-{store}.dump"), &database.dump());
+        add_golden(release, "fingerprints.json", &responses);
+        assert_eq!(responses, read_golden(release, "fingerprints.json"), "all stores give the same responses");
     }
 }
 

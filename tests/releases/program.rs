@@ -10,9 +10,9 @@ use support::{
 
 pub(super) const SHOP: &str = env!("CARGO_BIN_EXE_shop");
 
-/// The next version and its folder in `tests/golden`, if it has a new stored format. Its line in `versions.txt` replaces
-/// this.
-const UNRELEASED: Option<Release> = None;
+/// The next version, if it has a new stored format. Naming it here lets [`add_golden`] create its folder in
+/// `tests/golden`. Its line in `versions.txt` replaces this.
+const UNRELEASED: Option<&str> = None;
 
 /// A process that serves HTTP. It is killed as by `kill -9` when this is dropped.
 pub(super) struct Instance {
@@ -36,33 +36,22 @@ impl Instance {
     }
 }
 
-/// A line of `versions.txt`.
-pub(super) struct Release {
-    pub(super) version: &'static str,
-    /// Its folder in `tests/golden`. A version without a new stored format has none.
-    golden: Option<&'static str>,
+/// Returns the versions in `versions.txt`, oldest first. The last one is the crate's own.
+pub(super) fn versions() -> Vec<&'static str> {
+    include_str!("versions.txt").lines().map(|line| line.split(' ').next().unwrap()).collect()
 }
 
-/// Returns all versions, oldest first. The last one is the crate's own.
-pub(super) fn versions() -> Vec<Release> {
-    let release = |line: &'static str| {
-        let mut words = line.split(' ');
-        Release { version: words.next().unwrap(), golden: words.nth(1) }
-    };
-    include_str!("versions.txt").lines().map(release).collect()
-}
-
-fn versions_and_next() -> Vec<Release> {
+fn versions_and_next() -> Vec<&'static str> {
     versions().into_iter().chain(unreleased()).collect()
 }
 
-fn unreleased() -> Option<Release> {
-    UNRELEASED.filter(|next| versions().iter().all(|release| release.version != next.version))
+fn unreleased() -> Option<&'static str> {
+    UNRELEASED.filter(|next| !versions().contains(next))
 }
 
 /// Returns the version whose golden data `scripts/check-releases --dump` writes, and the path of its program.
 pub(super) fn to_dump(name: &str, todays: &str) -> (&'static str, String) {
-    unreleased().map_or_else(|| (built_release(), released(name)), |next| (next.version, todays.to_owned()))
+    unreleased().map_or_else(|| (built_release(), released(name)), |next| (next, todays.to_owned()))
 }
 
 /// Returns the release that `scripts/check-releases` has built.
@@ -72,7 +61,7 @@ pub(super) fn built_release() -> &'static str {
 
 /// Returns the releases that have golden data, oldest first.
 pub(super) fn releases() -> impl Iterator<Item = &'static str> {
-    versions_and_next().into_iter().filter(|release| release.golden.is_some()).map(|release| release.version)
+    versions_and_next().into_iter().filter(|version| golden_folder(version).is_dir())
 }
 
 /// Returns those of [`releases`] from this one on.
@@ -90,8 +79,7 @@ pub(super) fn has_receipts(release: &str) -> bool {
 }
 
 pub(super) fn is_since(version: &str, first: &str) -> bool {
-    let position =
-        |wanted| versions_and_next().iter().position(|it| it.version == wanted).expect("versions.txt has it");
+    let position = |wanted| versions_and_next().iter().position(|it| *it == wanted).expect("versions.txt has it");
     position(version) >= position(first)
 }
 
@@ -102,19 +90,23 @@ pub(super) fn released(name: &str) -> String {
 }
 
 pub(super) fn read_golden(release: &str, name: &str) -> String {
-    fs::read_to_string(golden(release, name)).unwrap()
+    fs::read_to_string(golden_folder(release).join(name)).unwrap()
 }
 
 /// Adds a golden file, unless it exists.
 pub(super) fn add_golden(release: &str, name: &str, text: &str) {
-    let path = golden(release, name);
+    let folder = golden_folder(release);
+    if unreleased() == Some(release) {
+        fs::create_dir_all(&folder).unwrap();
+    }
+    assert!(folder.is_dir(), "{release} has no golden data. If there is a new stored format, set `UNRELEASED`");
+    let path = folder.join(name);
     if !path.exists() {
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
 }
 
-fn golden(release: &str, name: &str) -> PathBuf {
-    let folder = versions_and_next().iter().find(|it| it.version == release).and_then(|it| it.golden);
-    root().join("tests/golden").join(folder.expect("the release has golden data")).join(name)
+/// Only a version with a new stored format has this folder.
+fn golden_folder(version: &str) -> PathBuf {
+    root().join("tests/golden").join(version)
 }
