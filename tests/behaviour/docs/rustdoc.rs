@@ -1,4 +1,4 @@
-//! The files and headings that doc comments name exist for a reader who has only the package.
+//! The API reference lists every type, and names only files and headings that the package has.
 
 use std::{
     fs,
@@ -23,6 +23,18 @@ fn doc_lines(path: &Path) -> Vec<(String, String)> {
         Some((format!("{}:{}", path.display(), index + 1), text.strip_prefix(' ').unwrap_or(text).to_owned()))
     };
     read(path).lines().enumerate().filter_map(doc_line).collect()
+}
+
+#[test]
+fn the_front_page_groups_every_type_of_the_root() {
+    let library = read("src/lib.rs");
+    let groups = library.split("//! # Types by task\n").nth(1).unwrap().split("//! # ").next().unwrap();
+    let exports = library.split("\npub use ").skip(1).map(|rest| rest.split(';').next().unwrap());
+    let names = exports.flat_map(|export| export.split(|letter: char| !letter.is_alphanumeric()));
+    let mut types = Vec::from_iter(names.filter(|name| name.starts_with(char::is_uppercase)));
+    assert!(types.len() > 60, "{types:?}");
+    types.retain(|name| !groups.contains(&format!("[`{name}`]")));
+    assert!(types.is_empty(), "\"Types by task\" in src/lib.rs lacks {types:?}");
 }
 
 #[test]
