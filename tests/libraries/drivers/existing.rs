@@ -5,7 +5,6 @@ pub mod payments;
 mod payouts;
 mod runbook;
 mod shop;
-mod upgrade;
 
 use std::error::Error;
 

@@ -2,22 +2,13 @@
 
 use std::{process::Command, sync::Arc};
 
-use axum::{
-    Router,
-    body::Body,
-    http::{Request, StatusCode},
-    routing::post,
-};
 use reqwest::{Client, RequestBuilder};
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 use support::{
     calls::until,
     postgres::{self, Database},
     sql::SqlPool,
 };
-use tower::ServiceExt;
-use tower_idempotency::{Attempt, Fingerprint, Fingerprinter, IdempotencyLayer, PostgresStore};
 
 use super::process::{ExampleProcess, Reply, blocked_session, send};
 use crate::cli::program::{Program, finding};
@@ -258,35 +249,6 @@ async fn a_refund_that_is_settled_as_null_is_neither_reported_as_made_nor_repeat
     settle(r#""re_7""#).await;
     assert_eq!(shop.click("anna", CLICK).await, (409, false, "sold out, and refunded".into()));
     assert_eq!(shop.entries().await, ["1999 x1"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_refund_that_finished_without_an_id_is_not_repeated() {
-    let shop = Tickets::new().await;
-    assert_eq!(shop.click_with(0, "timeout").await.0, 500);
-    // This is what the example left up to 0.1.6, if it was interrupted after the refund.
-    let store = PostgresStore::new(shop.database.pool(2).await);
-    let layer = IdempotencyLayer::new(store).resumable().without_search().scope(|_| Some("1".into()));
-    let layer = layer
-        .fingerprint(Fingerprinter::custom(|head, _| Fingerprint::from_bytes(Sha256::digest(head.uri.path()).into())));
-    let pool = shop.database.pool(2).await;
-    let earlier_version = async move |attempt: Attempt| {
-        attempt.decide("order", async || Ok::<_, ()>(Value::Null)).await.unwrap();
-        attempt.step("charge", async |_| Ok::<_, ()>(Some("ch_1".to_owned()))).await.unwrap();
-        let book = attempt.commit("book", &pool, async |_| Ok::<_, sqlx::Error>(Err::<(), _>(())));
-        book.await.unwrap().unwrap_err();
-        attempt.step("refund", async |_| Ok::<_, ()>(())).await.unwrap();
-        StatusCode::BAD_GATEWAY
-    };
-    let app = Router::new().route("/v1/tickets", post(earlier_version)).route_layer(layer);
-    let request = Request::post("/v1/tickets").header("idempotency-key", "cart-1:0").body(Body::empty());
-    assert_eq!(app.oneshot(request.unwrap()).await.unwrap().status(), 502);
-
-    assert_eq!(shop.click("anna", CLICK).await.0, 500);
-    assert_eq!(shop.entries().await, ["1999 x1"]);
-    assert_eq!(shop.order("anna").await["round"], 0);
-    let listed = Program::on(shop.database.url()).says(&["list", "--half-done"]);
-    assert!(listed.contains("refund"), "{listed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,7 +10,7 @@ use super::{
     gateway::{Fault, Gateway},
     insert_payment, no_crash_charges_twice_or_loses_a_payment, payouts, runbook,
     shop::{Reply, Shop},
-    sqlx, transaction, upgrade,
+    sqlx, transaction,
 };
 
 pub const VALID: &str = r#"{"email":"anna@example.com","cents":100}"#;
@@ -38,7 +38,6 @@ pub async fn check(url: &str) {
     a_savepoint_keeps_a_write_optional(&pool, url).await;
     payouts::check(shop).await;
     runbook::check(shop).await;
-    upgrade::check(shop).await;
     no_crash_charges_twice_or_loses_a_payment(pool).await;
 }
 

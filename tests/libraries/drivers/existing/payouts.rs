@@ -157,7 +157,7 @@ async fn the_recovery_sends_each_debit_that_a_crash_has_left(mut shop: Shop) {
     assert!(books.iter().all(|books| [UNPAID, PAID].contains(books)), "{books:?}");
 }
 
-pub(super) fn payout_request(customer: i64, key: Option<&str>) -> Request {
+fn payout_request(customer: i64, key: Option<&str>) -> Request {
     let mut request = request("/payouts", key, &payout(customer));
     request.extensions_mut().insert(customer);
     request
