@@ -66,7 +66,7 @@ pub(crate) struct Charge {
     pub(crate) id: String,
     #[serde(flatten)]
     order: Order,
-    /// Milliseconds since 1970, or seconds in a charge that version 0.1.0 made.
+    /// Milliseconds since 1970.
     pub(crate) created_at: u64,
     /// 1 for the first run of a key, 2 if that was interrupted, and `null` for a charge without a key.
     attempt: Option<u32>,

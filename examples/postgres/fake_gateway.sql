@@ -1,7 +1,8 @@
 create schema if not exists gateway;
-create table if not exists gateway.intents (id text primary key, status text not null, amount bigint not null, metadata jsonb not null);
--- A separate statement, because an earlier version of this gateway may have created the table.
-alter table gateway.intents add if not exists created bigint not null default floor(extract(epoch from now()));
+create table if not exists gateway.intents (
+    id text primary key, status text not null, amount bigint not null, metadata jsonb not null,
+    created bigint not null default floor(extract(epoch from now()))
+);
 create table if not exists gateway.keys (
     key text primary key, fields text not null, status int not null, body text not null,
     created timestamptz not null default now()
@@ -11,8 +12,5 @@ create table if not exists gateway.events (
     delivery bigserial primary key, body jsonb not null,
     due timestamptz not null default now() + random() * interval '2 s'
 );
--- An earlier version of this gateway may have left events without a currency.
-update gateway.events set body = jsonb_set(body, '{data, object, currency}', '"eur"')
-    where body #> '{data, object, currency}' is null;
 -- Insert a row to have each call rejected before its key is looked at.
 create table if not exists gateway.rejections (status smallint not null, message text not null);

@@ -94,8 +94,9 @@ impl Gateway {
     /// Never retries, because a later error would hide an earlier request's charge.
     async fn create(&self, key: &str, it: &Purchase) -> Result<Intent, CallError> {
         let request = self.http.post(&self.url).form(&it.fields(key));
-        let reply =
-            send(request.header("idempotency-key", it.gateway_key(key))).await?;
+        // The key must not depend on the card, or another card could pay the round
+        // again if the store lost the record.
+        let reply = send(request.header("idempotency-key", key)).await?;
         let error = &reply.body["error"];
         let reason = reply.reason();
         let intent = &error["payment_intent"];

@@ -36,11 +36,7 @@ pub(crate) struct Purchase {
     pub(crate) round: i64,
     method: String,
     cents: i64,
-    #[serde(default = "options_of_older_purchases")]
     options: Fields,
-    /// Only older decisions have a suffix. A new shop does not need this.
-    #[serde(default)]
-    key_suffix: String,
 }
 
 impl Purchase {
@@ -59,13 +55,7 @@ impl Purchase {
         if kind.is_empty() || WITH_MANDATE.contains(&&*kind) {
             options.extend(mandate(head));
         }
-        Self { order, round, method, cents, options, key_suffix: String::new() }
-    }
-
-    /// Returns the idempotency key for the gateway. It must not depend on the card,
-    /// or another card could pay the round again if the store lost the record.
-    pub(crate) fn gateway_key(&self, step_key: &str) -> String {
-        format!("{step_key}{}", self.key_suffix)
+        Self { order, round, method, cents, options }
     }
 
     pub(crate) fn fields(&self, step_key: &str) -> Fields {
@@ -95,16 +85,6 @@ fn mandate(head: &HeaderMap) -> Fields {
         ("mandate_data[customer_acceptance][type]", "online"),
         ("mandate_data[customer_acceptance][online][ip_address]", &address),
         ("mandate_data[customer_acceptance][online][user_agent]", agent),
-    ])
-}
-
-/// The fields for decisions that were saved before `Purchase` had `options`. A new shop
-/// does not need this.
-fn options_of_older_purchases() -> Fields {
-    owned(&[
-        ("error_on_requires_action", "true"),
-        ("automatic_payment_methods[enabled]", "true"),
-        ("automatic_payment_methods[allow_redirects]", "never"),
     ])
 }
 

@@ -6,7 +6,7 @@ use axum::{Json, extract::State, http::HeaderMap};
 use hmac::{Hmac, KeyInit, Mac};
 use serde_json::Value;
 use sha2::Sha256;
-use sqlx::query_as;
+use sqlx::query_scalar;
 use tower_idempotency::{Attempt, Outcome};
 
 use crate::gateway::{Intent, Status};
@@ -81,20 +81,17 @@ fn read(event: &Value) -> Option<(&str, i64, Intent)> {
 async fn is_ours(shop: &Shop, order: &str, intent: &Value) -> sqlx::Result<bool> {
     let id = intent["id"].as_str();
     let metadata = &intent["metadata"];
-    let find = "
-        select cents, exists (select from payments where order_id = $1 and intent = $2)
-        from orders where id = $1";
-    let find = query_as::<_, (i64, bool)>(find).bind(order).bind(id);
-    let (price, is_booked) = find.fetch_optional(&shop.pool).await?.unzip();
-    if metadata["shop"] != *shop.id && is_booked != Some(true) {
+    if metadata["shop"] != *shop.id {
         return Ok(false);
     }
+    let find = query_scalar("select exists (select from orders where id = $1)");
+    let order_exists: bool = find.bind(order).fetch_one(&shop.pool).await?;
     // The order's price may have changed since the click.
     let asked = metadata["cents"].as_str().and_then(|it| it.parse().ok());
     let amount = intent["amount"].as_i64();
     let currency = intent["currency"].as_str();
-    let is_right = price.is_some_and(|price| amount == Some(asked.unwrap_or(price)))
-        && currency == Some(CURRENCY);
+    let has_asked_amount = asked.is_some() && amount == asked;
+    let is_right = order_exists && has_asked_amount && currency == Some(CURRENCY);
     if !is_right {
         let advice = "the payment does not match its order: reconcile or refund it";
         tracing::error!(order, intent = id, amount, currency, "{advice}");

@@ -20,6 +20,11 @@ async fn the_example_replays_the_payments_of_each_release_and_takes_new_ones() {
             let golden = |extension| read_golden(release, &format!("payments-{store}.{extension}"));
             let (responses, mut charges): ([String; 3], Vec<Value>) = serde_json::from_str(&golden("json")).unwrap();
             let database = Database::load(store, &golden("dump")).await;
+            if release == "0.1.0" {
+                // The example cannot read that version's ledger, but the keys beside it still have to replay.
+                database.pool().await.run("drop table charges").await;
+                charges.clear();
+            }
             let example = start(PAYMENTS, &database);
             for (number, first) in responses.iter().enumerate() {
                 assert_replays(pay(&example, number).await, first);

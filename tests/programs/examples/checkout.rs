@@ -6,7 +6,6 @@ mod challenges;
 mod events;
 mod reconciliation;
 mod rejections;
-mod upgrade;
 
 use std::sync::{Arc, Mutex};
 
