@@ -29,7 +29,7 @@ ignored:
 
 # Runs the randomized tests for longer, the interleavings of threads, and the fuzzer.
 thorough $TOWER_IDEMPOTENCY_THOROUGH="1":
-    cargo test --quiet --locked --profile simulation --package tests --no-default-features --test simulation
+    cargo test --quiet --locked --profile simulation --package tests --no-default-features --features long --test simulation
     {{ nextest }} --profile thorough
     cargo test --quiet --locked --manifest-path tests/libraries/Cargo.toml --test interleavings interleavings
     # cargo-fuzz needs nightly Rust. With `--target`, these flags do not apply to build scripts.
@@ -50,7 +50,7 @@ features:
     cargo clippy --quiet --locked --no-default-features --lib --tests --examples -- -D warnings
     # These find any test that uses a driver without its feature.
     cargo clippy --quiet --locked --package tests --tests --no-default-features -- -D warnings
-    {{ hack }} --package tests --tests --include-features mysql,postgres,redis -- -D warnings
+    {{ hack }} --package tests --tests --include-features long,mysql,postgres,redis -- -D warnings
     # Any library in tests/libraries may turn on TLS in sqlx, so no test there shows that `tls-rustls` does.
     cargo tree --locked --features postgres,tls-rustls --edges normal --invert sqlx-core --depth 0 --format '{f}' \
         | grep _tls-rustls-ring-native-roots

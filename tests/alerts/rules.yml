@@ -1,6 +1,6 @@
-# Unit tests of the alert rules. Run them with `promtool test rules tests/alerts/rules.yml`, or `scripts/check lint`.
+# Unit tests of the alert rules. Run them with `promtool test rules tests/alerts/rules.yml`, or `just lint`.
 # Samples are a minute apart. `1+2x3` is 1 3 5 7, `1x3` is four times 1, and `_x3` is three missing samples.
-# `scripts/check` expects two lines for each alert: one in which it fires, and one with `exp_alerts: []`.
+# A test in tests/behaviour/docs/runbook.rs expects two lines for each alert: one in which it fires, and one with `exp_alerts: []`.
 rule_files: [../../examples/alerts.yml]
 evaluation_interval: 1m
 tests:

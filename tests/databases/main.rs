@@ -86,6 +86,7 @@ mod receipts {
     mod cli;
     mod commits;
     mod commits_in_doubt;
+    #[cfg(feature = "long")]
     mod crashes;
     mod fencing;
     mod indirect_misuse;

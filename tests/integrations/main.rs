@@ -14,7 +14,7 @@ mod ecosystem {
     mod routers;
 }
 
-/// What holds for any bytes. `scripts/fuzz` includes the same files.
+/// What holds for any bytes. The fuzz targets include the same files.
 mod properties {
     mod connection;
     mod fingerprints;

@@ -56,7 +56,7 @@ async fn a_key_that_a_crash_of_0_3_0_or_later_has_blocked_keeps_its_expiry_and_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_blocks_the_crashed_plain_runs_of_this_version_until_it_may_rerun_them() {
     let release = releases_since("0.3.0").pop().unwrap();
     for store in STORES {
@@ -70,7 +70,7 @@ async fn the_previous_release_blocks_the_crashed_plain_runs_of_this_version_unti
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases --dump"]
+#[ignore = "writes golden data, as RELEASING.md describes"]
 async fn add_missing_dumps() {
     let (release, program) = to_dump("shop", SHOP);
     for store in STORES {

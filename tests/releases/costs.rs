@@ -6,7 +6,6 @@
 
 use std::{
     collections::BTreeMap,
-    env,
     process::{Command, Stdio},
     thread,
 };
@@ -89,13 +88,13 @@ struct Bench {
 }
 
 #[test]
-#[ignore = "scripts/check-releases builds the release"]
+#[ignore = "needs scripts/build-previous-release"]
 fn no_count_has_grown_by_a_tenth_since_the_previous_release() {
     assert_no_growth(["postgres", "mysql", "redis", "sqlite", "memory"], Day::Ordinary);
 }
 
 #[test]
-#[ignore = "scripts/check-releases builds the release"]
+#[ignore = "needs scripts/build-previous-release"]
 fn no_count_of_a_bad_day_has_grown_by_a_tenth_since_the_previous_release() {
     assert_no_growth(["postgres", "mysql", "redis"], Day::Bad);
 }
@@ -119,8 +118,7 @@ fn each_accepted_growth_is_in_the_changelog_of_the_next_version() {
 }
 
 async fn compare_on(name: &'static str, day: Day) -> Vec<String> {
-    let new = env::var("TOWER_IDEMPOTENCY_NEW_BACKGROUND").unwrap_or(env!("CARGO_BIN_EXE_background").to_owned());
-    let builds = [released("background"), new];
+    let builds = [released("background"), env!("CARGO_BIN_EXE_background").to_owned()];
     let compare = async |url: &str, place| {
         let bench = Bench { builds, name, url: url.to_owned(), place };
         match day {

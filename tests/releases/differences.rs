@@ -1,7 +1,7 @@
 //! The current source behaves like the previous release in generated scenarios, logs the same event codes, and needs no
 //! more store calls or records, except where the changelog says so.
 //!
-//! `TOWER_IDEMPOTENCY_SEED=7 scripts/check-releases` repeats one scenario, and a range such as `0..50000` runs more.
+//! `TOWER_IDEMPOTENCY_SEED=7` repeats one scenario, and a range such as `0..50000` runs more.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -144,7 +144,7 @@ struct Difference {
 }
 
 #[test]
-#[ignore = "scripts/check-releases builds the release"]
+#[ignore = "needs scripts/build-previous-release"]
 fn the_previous_release_and_this_version_behave_alike_in_generated_scenarios() {
     let release = built_release();
     let builds = Builds([released("differential"), env!("CARGO_BIN_EXE_differential").to_owned()]);

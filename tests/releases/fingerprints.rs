@@ -110,7 +110,7 @@ async fn new_records_have_the_fingerprints_of_the_newest_golden_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_recognizes_each_fingerprint_of_this_version() {
     let (database, first) = write(SHOP, "sqlite").await;
     let old = Instance::start(&released("shop"), &[&database.url()]);
@@ -120,7 +120,7 @@ async fn the_previous_release_recognizes_each_fingerprint_of_this_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases --dump"]
+#[ignore = "writes golden data, as RELEASING.md describes"]
 async fn add_missing_dumps() {
     let (release, program) = to_dump("shop", SHOP);
     for store in STORES {

@@ -86,7 +86,7 @@ async fn navigate(shop: &Instance, preset: &str, path: &str, cart: &str, form: S
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_and_this_version_read_each_others_forms() {
     for store in STORES {
         let database = Database::empty(store).await;

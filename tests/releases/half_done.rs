@@ -73,7 +73,7 @@ async fn half_done_work_of_0_1_5_and_later_is_finished_from_its_dumps() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_leaves_half_done_work_that_this_version_finishes() {
     for (store, finisher) in STORES.iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
         let database = Database::empty(store).await;
@@ -85,7 +85,7 @@ async fn the_previous_release_leaves_half_done_work_that_this_version_finishes()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_finishes_the_half_done_work_of_this_version() {
     for (store, finisher) in STORES.iter().flat_map(|store| [(store, "retry"), (store, "recovery")]) {
         let database = Database::empty(store).await;
@@ -97,7 +97,7 @@ async fn the_previous_release_finishes_the_half_done_work_of_this_version() {
 
 /// One version runs the first attempts and the operator's commands, and the other finishes the work.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_and_this_version_finish_each_others_retracted_settled_and_resumed_steps() {
     let cases = [&STUCK[..], &RETRACTED].concat();
     let old = released("shop");
@@ -113,7 +113,7 @@ async fn the_previous_release_and_this_version_finish_each_others_retracted_sett
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_and_this_version_both_call_the_function_for_receipts() {
     let (database, old) = (Database::empty("postgres").await, released("shop"));
     let shops = [&old, SHOP, &old].map(|program| start(program, &database));
@@ -128,7 +128,7 @@ async fn the_previous_release_and_this_version_both_call_the_function_for_receip
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases --dump"]
+#[ignore = "writes golden data, as RELEASING.md describes"]
 async fn add_missing_dumps() {
     let (release, program) = to_dump("shop", SHOP);
     for store in STORES {

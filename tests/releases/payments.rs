@@ -46,7 +46,7 @@ async fn the_example_replays_the_payments_of_each_release_and_takes_new_ones() {
 
 /// The example runs in transactional mode. Only its accounts have a scope, which a gradual deployment needs.
 #[tokio::test]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_shares_its_payments_in_both_directions() {
     for store in sql_stores() {
         let database = Database::empty(store).await;
@@ -64,7 +64,7 @@ async fn the_previous_release_shares_its_payments_in_both_directions() {
 }
 
 #[tokio::test]
-#[ignore = "needs scripts/check-releases --dump"]
+#[ignore = "writes golden data, as RELEASING.md describes"]
 async fn add_missing_dumps() {
     let (release, program) = to_dump("payments", PAYMENTS);
     for store in sql_stores() {

@@ -1,6 +1,10 @@
 //! Runs the shop and the payments example, built from today's source or from a release.
 
-use std::{env, fs, path::PathBuf, process::Command};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use support::{
     example::Running,
@@ -49,14 +53,14 @@ fn unreleased() -> Option<&'static str> {
     UNRELEASED.filter(|next| !versions().contains(next))
 }
 
-/// Returns the version whose golden data `scripts/check-releases --dump` writes, and the path of its program.
+/// Returns the version whose golden data the tests `add_missing_dumps` write, and the path of its program.
 pub(super) fn to_dump(name: &str, todays: &str) -> (&'static str, String) {
     unreleased().map_or_else(|| (built_release(), released(name)), |next| (next, todays.to_owned()))
 }
 
-/// Returns the release that `scripts/check-releases` has built.
+/// Returns the release that `scripts/build-previous-release` has built.
 pub(super) fn built_release() -> &'static str {
-    env::var("TOWER_IDEMPOTENCY_RELEASE").expect("set by scripts/check-releases").leak()
+    fs::read_to_string(released("version")).expect("run scripts/build-previous-release first").leak()
 }
 
 /// Returns the releases that have golden data, oldest first.
@@ -85,8 +89,7 @@ pub(super) fn is_since(version: &str, first: &str) -> bool {
 
 /// Returns the path of a program of the [`built_release`].
 pub(super) fn released(name: &str) -> String {
-    let folder = env::var("TOWER_IDEMPOTENCY_RELEASES").expect("set by scripts/check-releases");
-    format!("{folder}/released-{name}")
+    Path::new(SHOP).with_file_name(format!("released-{name}")).display().to_string()
 }
 
 pub(super) fn read_golden(release: &str, name: &str) -> String {

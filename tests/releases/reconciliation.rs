@@ -89,7 +89,7 @@ async fn forget_finds_the_nested_copies_of_0_1_7_and_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "scripts/check-releases builds the release"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_and_this_version_share_nested_results() {
     let old = released("shop");
     // The programs that make the first attempts, the operation of today's shop, and the program that finishes.
@@ -117,7 +117,7 @@ async fn the_previous_release_and_this_version_share_nested_results() {
 
 /// Golden files never change, so today's shop first shows that the scenario survives a dump and a load.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases --dump"]
+#[ignore = "writes golden data, as RELEASING.md describes"]
 async fn add_missing_dumps() {
     for store in STORES {
         let (database, lookups) = write(SHOP, store).await;

@@ -180,7 +180,7 @@ async fn a_takeover_sends_the_same_step_keys_whichever_release_has_written_the_r
 
 /// Each version finishes the runs that the other one interrupted after steps, items and receipts.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_shares_a_store_in_both_directions() {
     let release = built_release();
     let old = released("shop");
@@ -202,7 +202,7 @@ async fn the_previous_release_shares_a_store_in_both_directions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_defaults_continue_each_record_of_the_previous_release() {
     let release = built_release();
     for store in STORES {
@@ -216,7 +216,7 @@ async fn the_defaults_continue_each_record_of_the_previous_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases --dump"]
+#[ignore = "writes golden data, as RELEASING.md describes"]
 async fn add_missing_dumps() {
     let (release, program) = to_dump("shop", SHOP);
     for store in STORES {

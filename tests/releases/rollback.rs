@@ -12,7 +12,7 @@ use super::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_and_this_version_continue_each_others_resumable_runs() {
     let kinds = ["scoped resumable", "scoped encrypted resumable", "once scoped resumable"];
     let orders = kinds.map(|kind| Order::new(&format!("{kind} items receipts short-lease wait"), "stuck"));
@@ -36,7 +36,7 @@ async fn the_previous_release_and_this_version_continue_each_others_resumable_ru
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_resumes_a_step_that_an_operator_has_settled_or_retracted() {
     for store in &["postgres", "sqlite"] {
         let database = Database::empty(store).await;
@@ -60,7 +60,7 @@ async fn the_previous_release_resumes_a_step_that_an_operator_has_settled_or_ret
 
 /// Each instance migrates and checks the tables that the one before it has filled.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_and_this_version_continue_each_others_killed_runs() {
     let kinds = ["plain", "scoped encrypted", "once", "scoped recommended", "recoverable commit-item"];
     let old = released("shop");
@@ -97,7 +97,7 @@ async fn the_previous_release_and_this_version_continue_each_others_killed_runs(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_continues_the_interrupted_runs_of_this_version() {
     for store in STORES {
         let (database, new, old) = both_versions(store).await;
@@ -136,7 +136,7 @@ async fn the_previous_release_continues_the_interrupted_runs_of_this_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_runs_a_forgotten_key_again_but_no_erased_one() {
     for store in STORES {
         let (_database, new, old) = both_versions(store).await;
@@ -155,7 +155,7 @@ async fn the_previous_release_runs_a_forgotten_key_again_but_no_erased_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_sees_that_a_recovery_has_begun() {
     let (_database, new, old) = both_versions("sqlite").await;
     let order = Order::new("scoped recovering steps short-lease", "interrupted");
@@ -169,7 +169,7 @@ async fn the_previous_release_sees_that_a_recovery_has_begun() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_shares_a_table_with_keyed_fingerprints_and_no_step_changes_its_key() {
     const KEYED: &str = "scoped encrypted recommended keyed steps";
     let order = |name| Order::new(&format!("{KEYED} {name}"), "in-first-step");
@@ -204,7 +204,7 @@ async fn the_previous_release_shares_a_table_with_keyed_fingerprints_and_no_step
 const SCOPED: [&str; 4] = ["scoped", "scoped recommended", "scoped encrypted", "scoped encrypted recommended"];
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs scripts/check-releases"]
+#[ignore = "needs scripts/build-previous-release"]
 async fn the_previous_release_reruns_a_record_only_if_its_end_mark_asks_for_that() {
     for store in STORES {
         let (_database, new, old) = both_versions(store).await;

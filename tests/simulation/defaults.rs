@@ -1,7 +1,7 @@
 //! Clients retry one key at `IdempotencyLayer::new`, with its default lease and timeouts, while its runs fail in every
 //! way. The handler's side effect is outside of any step, so each entry counts.
 //!
-//! `TOWER_IDEMPOTENCY_SEED=0..10000 scripts/test --test simulation defaults::` runs more histories.
+//! `TOWER_IDEMPOTENCY_SEED=0..10000` runs more histories.
 
 use std::{
     fmt,

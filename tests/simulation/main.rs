@@ -28,8 +28,8 @@ mod transactions;
 pub(crate) mod warnings;
 pub(crate) mod world;
 
-/// The same handlers and the same ledger on real databases. On SQLite they take too long for the default features.
-#[cfg(any(feature = "integrations", feature = "mysql", feature = "postgres"))]
+/// The same handlers and the same ledger on real databases.
+#[cfg(feature = "sql")]
 mod databases {
     mod dialect;
     mod world;

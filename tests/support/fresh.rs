@@ -4,11 +4,8 @@ mod place;
 
 use std::{
     collections::HashSet,
-    env, fs,
-    io::Write,
-    mem,
+    env, mem,
     sync::{Arc, Mutex},
-    thread,
     time::{Duration, Instant},
 };
 
@@ -25,9 +22,6 @@ use place::Place;
 /// Names the kind of store: `memory` (the default), `postgres`, `mysql`, `sqlite`, `redis`, and
 /// `encrypted` and `cached` for these wrappers around one in memory, `wrapped` for both.
 const KIND: &str = "TOWER_IDEMPOTENCY_TEST_STORE";
-
-/// Names a file that collects the tests which call [`fresh_store`]. `scripts/test` repeats only those on each store.
-const CALLERS: &str = "TOWER_IDEMPOTENCY_FRESH_STORE_CALLERS";
 
 /// The kinds of store that this build has, for [`Fresh::of`].
 pub const KINDS: &[&str] = &[
@@ -50,15 +44,8 @@ pub fn sql_kinds() -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns an empty store of the kind that the environment names. Clones share it.
-///
-/// Call it on the test's own thread, whose name tells `scripts/test` which test to repeat on each store.
 #[track_caller]
 pub fn fresh_store() -> Fresh {
-    if let Some(file) = env::var_os(CALLERS) {
-        let thread = thread::current();
-        let test = thread.name().filter(|name| name.contains("::")).expect("call it on the thread of the test");
-        fs::OpenOptions::new().append(true).open(file).unwrap().write_all(format!("{test}\n").as_bytes()).unwrap();
-    }
     let kind = env::var(KIND).unwrap_or_else(|_| "memory".to_owned());
     Fresh::of(&kind)
 }
@@ -84,7 +71,7 @@ impl Drop for Shared {
     fn drop(&mut self) {
         if matches!(self.place, Place::MySql(_)) {
             let place = mem::replace(&mut self.place, Place::Memory);
-            thread::spawn(move || drop(place));
+            std::thread::spawn(move || drop(place));
         }
     }
 }

@@ -42,14 +42,17 @@ pub mod sqlite;
 mod guide;
 mod open_files;
 
-use std::{env, fs, path::Path};
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
 
-/// Returns how often a randomized test repeats: `all` times in `scripts/check long`, and a tenth of that otherwise.
+/// Returns how often a randomized test repeats: `all` times in `just release-check`, and a tenth of that otherwise.
 pub fn rounds(all: usize) -> usize {
     if is_thorough() { all } else { all.div_ceil(10) }
 }
 
-/// Whether `scripts/check` asks for the long runs.
+/// Whether `just release-check` asks for the long runs.
 pub fn is_thorough() -> bool {
     env::var_os("TOWER_IDEMPOTENCY_THOROUGH").is_some()
 }
@@ -57,6 +60,11 @@ pub fn is_thorough() -> bool {
 /// Returns the folder of the crate.
 pub fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+/// Returns the path of the program in `tests/libraries/drivers`, which `just test` builds.
+pub fn drivers_program() -> PathBuf {
+    root().join("tests/libraries/target/debug/drivers")
 }
 
 /// Reads a file of the repository. With `include_str!`, each edit of a guide would recompile the tests.

@@ -22,7 +22,7 @@ use tower_idempotency::{
 };
 
 #[cfg(feature = "sqlite")]
-#[cfg_attr(not(feature = "full"), ignore = "only root can mount a disk")]
+#[ignore = "only root can mount a disk"]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_under_sqlite_fails_writes_and_when_there_is_room_again_the_store_goes_on() {
     use tower_idempotency::SqliteStore;

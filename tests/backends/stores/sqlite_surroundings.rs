@@ -90,7 +90,7 @@ async fn a_url_in_place_of_a_sqlite_path_creates_no_file_and_is_not_printed() {
     assert!(kept(&store_on("sqlite:shop.db"), "k").await.is_some());
 }
 
-/// The module's name lets `scripts/test` skip these tests where nothing can be mounted.
+/// The module's name lets `just test` skip these tests where nothing can be mounted.
 #[cfg(target_os = "linux")]
 mod mounts {
     use std::process::Command;
@@ -121,7 +121,7 @@ mod mounts {
         }
     }
 
-    #[cfg_attr(not(feature = "full"), ignore = "only root can mount a file")]
+    #[ignore = "only root can mount a file"]
     #[tokio::test]
     async fn a_sqlite_file_that_is_mounted_without_its_directory_is_refused_and_left_unchanged() {
         for is_migrated in [false, true] {
@@ -147,7 +147,7 @@ mod mounts {
         }
     }
 
-    #[cfg_attr(not(feature = "full"), ignore = "only root can mount a directory")]
+    #[ignore = "only root can mount a directory"]
     #[tokio::test]
     async fn a_sqlite_file_in_a_mounted_directory_is_accepted() {
         let host = Folder::new();

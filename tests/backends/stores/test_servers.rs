@@ -41,7 +41,8 @@ async fn a_database_is_dropped_with_its_value_though_a_pool_is_open() {
 fn processes_that_come_and_go_share_one_server_and_leave_nothing_when_they_are_killed() {
     Server::shared();
     let folder = Folder::new();
-    let starting: Vec<_> = (0..6).map(|_| Holder::spawn(holder_in(&folder, "holds_the_shared_server"))).collect();
+    let starting: Vec<_> =
+        (0..6).map(|_| Holder::spawn(holder_in(&folder, "child_process_holds_the_shared_server"))).collect();
     let mut holders: Vec<_> = starting.into_iter().map(Holder::ready).collect();
     let mut last = holders.pop().unwrap();
     assert!(holders.iter().all(|holder| holder.port == last.port));
@@ -49,7 +50,7 @@ fn processes_that_come_and_go_share_one_server_and_leave_nothing_when_they_are_k
     assert!(listens(last.port));
     for _ in 0..12 {
         // It may be too late to join the server, or just in time.
-        let next = Holder::spawn(holder_in(&folder, "holds_the_shared_server"));
+        let next = Holder::spawn(holder_in(&folder, "child_process_holds_the_shared_server"));
         last.kill();
         last = next.ready();
         assert!(listens(last.port));
@@ -63,7 +64,7 @@ fn processes_that_come_and_go_share_one_server_and_leave_nothing_when_they_are_k
 fn a_process_that_is_killed_leaves_nothing_of_its_private_server_and_its_pooler() {
     Server::shared();
     let folder = Folder::new();
-    let holder = Holder::start(holder_in(&folder, "holds_a_private_server"));
+    let holder = Holder::start(holder_in(&folder, "child_process_holds_a_private_server"));
     let port = holder.port;
     holder.kill();
     folder.until_left(port);
@@ -73,13 +74,13 @@ fn a_process_that_is_killed_leaves_nothing_of_its_private_server_and_its_pooler(
 fn a_server_waits_for_the_next_process_and_is_replaced_when_its_supervisor_was_killed() {
     Server::shared();
     let folder = Folder::new();
-    let mut command = holder_in(&folder, "holds_the_shared_server");
+    let mut command = holder_in(&folder, "child_process_holds_the_shared_server");
     command.env("TOWER_IDEMPOTENCY_LINGER", "30");
     let first = Holder::start(command);
     let port = first.port;
     first.kill();
 
-    let second = Holder::start(holder_in(&folder, "holds_the_shared_server"));
+    let second = Holder::start(holder_in(&folder, "child_process_holds_the_shared_server"));
     assert_eq!(second.port, port);
     second.kill();
 
@@ -91,7 +92,7 @@ fn a_server_waits_for_the_next_process_and_is_replaced_when_its_supervisor_was_k
     wait_until("nobody reads the FIFO", || fifo.open(dir.join("fifo")).is_err());
     assert!(listens(port));
 
-    let third = Holder::start(holder_in(&folder, "holds_the_shared_server"));
+    let third = Holder::start(holder_in(&folder, "child_process_holds_the_shared_server"));
     let new_port = third.port;
     assert!(new_port != port && !listens(port));
     third.kill();
@@ -108,7 +109,7 @@ fn a_missing_program_fails_the_test_with_the_name_of_its_package() {
 
 #[tokio::test]
 #[ignore = "a part of other tests"]
-async fn holds_the_shared_server() {
+async fn child_process_holds_the_shared_server() {
     let server = Server::shared();
     let database = server.database().await;
     PgConnection::connect(database.url()).await.unwrap();
@@ -117,7 +118,7 @@ async fn holds_the_shared_server() {
 
 #[tokio::test]
 #[ignore = "a part of other tests"]
-async fn holds_a_private_server() {
+async fn child_process_holds_a_private_server() {
     let server = Server::own();
     let database = server.database().await;
     let _pooler = PgBouncer::start(&database);

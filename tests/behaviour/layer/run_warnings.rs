@@ -1,5 +1,5 @@
 //! A run that ends badly logs one warning. The README's test command runs these tests without the feature `tracing`,
-//! and `scripts/test` runs them with it.
+//! and `just test` runs them with it.
 
 use std::future::pending;
 

@@ -95,7 +95,7 @@ async fn a_backlog_drains_within_one_backoff_at_a_gateway_with_a_rate_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "it takes minutes, so `scripts/check long` runs it"]
+#[ignore = "it takes minutes, so `just release-check` runs it"]
 async fn a_backlog_of_1500_orders_drains_within_90_minutes() {
     let (slow, instant) = (SECOND / 5, Duration::ZERO);
     for (outage, latency, instances) in [(20, slow, 1), (20, instant, 4), (140, instant, 1), (140, slow, 3)] {

@@ -138,7 +138,7 @@ mod on_postgres {
 
     #[tokio::test]
     #[ignore = "a benchmark of several minutes, for docs/costs.md"]
-    async fn a_crash_among_a_million_records_is_reported() {
+    async fn benchmark_a_crash_among_a_million_records_is_reported() {
         let database = Server::shared().database().await;
         let pool = database.pool(2).await;
         pool.store().migrate().await.unwrap();

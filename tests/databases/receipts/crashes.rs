@@ -91,7 +91,7 @@ struct Worker(Child);
 
 impl Worker {
     fn start(shop: &ReceiptShop) -> Self {
-        let mut command = support::process::command("receipts::crashes::work");
+        let mut command = support::process::command("receipts::crashes::child_process_works");
         command.env(STORE, &shop.url);
         Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap())
     }
@@ -107,7 +107,7 @@ impl Drop for Worker {
 /// Runs each key without a response, until the process is killed or its input ends.
 #[tokio::test]
 #[ignore = "a process of the test above"]
-async fn work() {
+async fn child_process_works() {
     let shop = ReceiptShop::open(&env::var(STORE).expect("the test above names the store"));
     thread::spawn(|| {
         let _ = io::stdin().read(&mut [0]);

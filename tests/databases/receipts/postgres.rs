@@ -1,6 +1,6 @@
 //! Receipts behind a pooler, and with other drivers for PostgreSQL.
 
-use std::{env, fs, process::Command, sync::Arc};
+use std::{fs, process::Command, sync::Arc};
 
 use futures_util::future::join_all;
 use support::{
@@ -28,7 +28,7 @@ async fn receipts_work_behind_pgbouncer_in_transaction_mode() {
 }
 
 #[cfg(feature = "full")]
-#[ignore = "`scripts/check servers` builds the program"]
+#[ignore = "`just test` builds the program"]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recipe_for_each_driver_commits_once_with_the_store_on_tls() {
     let (server, folder) = (Server::own(), support::sqlite::Folder::new());
@@ -45,15 +45,13 @@ async fn the_recipe_for_each_driver_commits_once_with_the_store_on_tls() {
     pool.run("alter system set ssl = on").await;
     server.stop().await;
     server.start().await;
-    let program = env::var("TOWER_IDEMPOTENCY_DRIVERS").unwrap();
-    assert!(Command::new(program).arg(database.url()).arg(certificate).status().unwrap().success());
+    assert!(Command::new(support::drivers_program()).arg(database.url()).arg(certificate).status().unwrap().success());
 }
 
-/// The cases are in `payments.rs`, `payouts.rs`, `runbook.rs` and `upgrade.rs` of `tests/libraries/drivers/existing`.
-#[ignore = "`scripts/check servers` builds the program"]
+/// The cases are in `payments.rs`, `payouts.rs` and `runbook.rs` of `tests/libraries/drivers/existing`.
+#[ignore = "`just test` builds the program"]
 #[tokio::test(flavor = "multi_thread")]
 async fn the_recipe_for_an_existing_handler_charges_once_and_leaves_no_key_stuck() {
     let database = Server::shared().database().await;
-    let program = env::var("TOWER_IDEMPOTENCY_DRIVERS").unwrap();
-    assert!(Command::new(program).args(["--payments", database.url()]).status().unwrap().success());
+    assert!(Command::new(support::drivers_program()).args(["--payments", database.url()]).status().unwrap().success());
 }

@@ -1,4 +1,4 @@
-//! Runs each property briefly on random bytes. `scripts/fuzz` includes the same files for longer runs.
+//! Runs each property briefly on random bytes. The fuzz targets include the same files for longer runs.
 
 use std::fs;
 

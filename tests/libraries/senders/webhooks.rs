@@ -40,7 +40,7 @@ fn sign_stripe(secret: &str, time: u64, body: &str) -> Builder {
     let sign = "require('stripe').webhooks.generateTestHeaderString(JSON.parse(process.argv[1]))";
     let options = serde_json::json!({ "secret": secret, "timestamp": time, "payload": body }).to_string();
     let signed = Command::new("node").args(["--print", sign, &options]).output().unwrap();
-    assert!(signed.status.success(), "scripts/check libraries installs the library: {signed:?}");
+    assert!(signed.status.success(), "`just setup` installs the library: {signed:?}");
     Request::post("/").header("stripe-signature", signed.stdout.trim_ascii())
 }
 

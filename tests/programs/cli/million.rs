@@ -54,7 +54,7 @@ async fn measure(name: &str, program: &Program, store: impl Store + Clone) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark of several minutes, for docs/costs.md"]
-async fn commands_among_a_million_keys_on_postgresql() {
+async fn benchmark_commands_among_a_million_keys_on_postgresql() {
     let database = postgres::Server::shared().database().await;
     let pool = database.pool(4).await;
     let store = PostgresStore::new(pool.clone());
@@ -75,7 +75,7 @@ async fn commands_among_a_million_keys_on_postgresql() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark of several minutes, for docs/costs.md"]
-async fn commands_among_a_million_keys_on_redis() {
+async fn benchmark_commands_among_a_million_keys_on_redis() {
     let server = redis_server::Server::start(&[]);
     let store = RedisStore::new(server.connect_patiently().await);
     send(&recommended(store.clone()), "paid", Some(201)).await;

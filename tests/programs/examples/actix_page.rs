@@ -9,7 +9,7 @@ use super::project::{Project, blocks};
 const ADDRESS: &str = "127.0.0.1:3000";
 
 #[test]
-#[ignore = "builds a project of its own; `scripts/check package` runs it"]
+#[ignore = "builds a project of its own; `just release-check` runs it"]
 fn the_server_of_the_actix_page_builds_logs_in_replays_and_stops() {
     let page = read("docs/actix.md");
     let [dependencies, request] = Vec::from_iter(blocks(&page, "sh")).try_into().unwrap();

@@ -42,7 +42,7 @@ fn count(log: &[String], parts: &[&str]) -> usize {
 }
 
 /// Two processes on one database. The gateway of the first serves the second, through a proxy.
-struct Shop {
+struct CheckoutShop {
     /// It also gets the events.
     gateway: Running,
     gateway_url: String,
@@ -65,7 +65,7 @@ fn listening(database: &Database, gateway: Option<u16>) -> (Running, String) {
     (running, url)
 }
 
-impl Shop {
+impl CheckoutShop {
     async fn open() -> Self {
         let database = Server::shared().database().await;
         let gateway = start(&database, None);
@@ -234,7 +234,7 @@ impl Shop {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_order_of_the_events_and_the_booking_loses_the_newest_status() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     let outcomes = [("pm_bank", "succeeded", "paid", 201), ("pm_bank_empty", "payment_failed", "open", 402)];
     for (number, (method, news, status, code)) in outcomes.into_iter().enumerate() {
         let [after, before, half_done] = [0, 1, 2].map(|case| 3 * number + case);
@@ -267,7 +267,7 @@ async fn no_order_of_the_events_and_the_booking_loses_the_newest_status() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_failed_payment_or_an_unsent_call_allows_another_card() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     assert_eq!([shop.click(0, 0, "pm_declined").await, shop.click(0, 1, "pm_bank_closed").await], [402, 402]);
     assert_eq!(shop.order(0).await["round"], 2);
     assert_eq!([shop.click(0, 2, "pm_card").await, shop.click(0, 3, "pm_card").await], [201, 409]);
@@ -289,7 +289,7 @@ async fn only_a_failed_payment_or_an_unsent_call_allows_another_card() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_click_with_a_new_token_gets_the_outcome_of_the_first() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     for (order, (method, code)) in [("pm_card", 201), ("pm_declined", 402), ("pm_bank", 202)].into_iter().enumerate() {
         assert_eq!([shop.click(order, 0, method).await, shop.click(order, 0, "pm_card-2").await], [code; 2]);
         shop.proxy.lose_answers_to(Some(b"amount="));
@@ -310,7 +310,7 @@ async fn a_second_click_with_a_new_token_gets_the_outcome_of_the_first() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_debit_carries_the_mandate_of_the_browser_that_accepted_it() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     let body = json!({ "order": "0", "round": 0, "method": "pm_bank", "type": "sepa_debit" }).to_string();
     let post = |url: &str| shop.http.post(format!("{url}/v1/charges")).header("content-type", "application/json");
     let click = |url: &str| post(url).header("user-agent", "phone").header("x-forwarded-for", "made up, 192.0.2.7");
@@ -322,7 +322,7 @@ async fn a_debit_carries_the_mandate_of_the_browser_that_accepted_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_card_or_a_blik_payment_carries_no_mandate() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     assert_eq!([shop.click(0, 0, "pm_card").await, shop.click(1, 0, "pm_blik").await], [201, 201]);
     assert_eq!(shop.pool.number("select count(*) from gateway.keys where fields like '%mandate_data%'").await, 0);
     assert_eq!(shop.assert_balanced().await, 2);
@@ -330,7 +330,7 @@ async fn a_card_or_a_blik_payment_carries_no_mandate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_type_leaves_the_order_open_and_a_page_without_types_can_still_debit() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     for (round, method, kind) in [(0, "pm_bank", "card"), (1, "pm_blik", "sepa_debit")] {
         let mistyped = json!({ "order": "0", "round": round, "method": method, "type": kind });
         assert_eq!(shop.post("charges", mistyped).await.0, 402);
@@ -341,7 +341,7 @@ async fn a_wrong_type_leaves_the_order_open_and_a_page_without_types_can_still_d
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_retry_after_a_timeout_of_the_call_or_of_the_route_pays_once() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     let lock = shop.pool.hold("lock table payments in exclusive mode").await;
     assert_eq!(tokio::join!(shop.click(0, 0, "pm_slow"), shop.click(1, 0, "pm_card")), (500, 504));
     drop(lock);
@@ -353,7 +353,7 @@ async fn the_retry_after_a_timeout_of_the_call_or_of_the_route_pays_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forged_event_ships_nothing() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     let intent = json!({ "id": "pi_1", "status": "succeeded", "metadata": { "order": "0", "round": "0" } });
     let event = json!({ "id": "evt_1", "type": "payment_intent.succeeded", "data": { "object": intent } });
     let signature = format!("t={},v1={}", std::time::UNIX_EPOCH.elapsed().unwrap().as_secs(), "00".repeat(32));
@@ -364,7 +364,7 @@ async fn a_forged_event_ships_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thin_event_is_logged_and_not_acknowledged_unless_it_is_a_ping() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     for (kind, status) in [("v1.payment_intent.succeeded", 500), ("v2.core.event_destination.ping", 200)] {
         let event = json!({ "id": kind, "object": "v2.core.event", "type": kind, "related_object": { "id": "pi_1" } });
         assert_eq!(shop.send_event(&event).await, status, "{kind}");
@@ -373,7 +373,7 @@ async fn a_thin_event_is_logged_and_not_acknowledged_unless_it_is_a_ping() {
 }
 
 /// A customer tries these methods in turn. An impatient one goes away after the first click without a final response.
-async fn customer(shop: &Shop, order: usize, methods: &[&str], is_patient: bool) {
+async fn customer(shop: &CheckoutShop, order: usize, methods: &[&str], is_patient: bool) {
     for (round, method) in (0..).zip(methods) {
         let click = async || {
             let (first, second) = tokio::join!(shop.click(order, round, method), shop.click(order, round, method));
@@ -395,7 +395,7 @@ async fn under_kill_9_lost_replies_and_mixed_events_each_order_is_paid_once_and_
     const WAYS: [&[&str]; 4] = [&["pm_card"], &["pm_bank"], &["pm_declined", "pm_bank"], &["pm_bank_empty", "pm_card"]];
     const ROUNDS: usize = 8;
     const AT_ONCE: usize = 8;
-    let (mut shop, mut rng) = (Shop::open().await, fastrand::Rng::with_seed(61));
+    let (mut shop, mut rng) = (CheckoutShop::open().await, fastrand::Rng::with_seed(61));
     let (own, mut customers) = (&shop, Vec::new());
     let (begin, begun) = tokio::sync::watch::channel(0);
     for order in 0..ROUNDS * AT_ONCE {

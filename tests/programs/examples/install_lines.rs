@@ -9,7 +9,7 @@ use super::project::Project;
 const COMMAND: &str = "cargo add ";
 
 #[test]
-#[ignore = "needs the registry; `scripts/check install` runs it"]
+#[ignore = "needs the registry; `just release-check` runs it"]
 fn every_printed_cargo_add_line_works_in_a_new_project() {
     let mut lines = Vec::new();
     for place in ["README.md", "docs", "examples", "src"] {

@@ -1,8 +1,8 @@
 //! Fault injection: clients retry at processes of the payments example, under a seeded schedule of faults.
 //!
 //! After a while, all faults are removed, each key is retried, and the ledger is checked for double charges. The test
-//! suite has a short run on each durable store. `scripts/faults` starts long runs by setting `FAULTS_SECONDS` and
-//! `FAULTS_SEED`. All traffic stays on the loopback interface, and every wait has a timeout.
+//! suite has a short run on each durable store. `FAULTS_SECONDS` starts a long run, and `TOWER_IDEMPOTENCY_SEED`
+//! repeats one. All traffic stays on the loopback interface, and every wait has a timeout.
 
 use std::{
     env,
@@ -48,7 +48,7 @@ pub(crate) fn duration() -> Duration {
     Duration::from_secs(seconds.clamp(1, 3600))
 }
 
-/// Whether `scripts/faults` runs the campaign.
+/// Whether `FAULTS_SECONDS` asks for a long run.
 pub(crate) fn is_long() -> bool {
     env::var_os("FAULTS_SECONDS").is_some()
 }
@@ -56,14 +56,15 @@ pub(crate) fn is_long() -> bool {
 /// Waits until few other campaigns run. With a dozen at once on two processors, requests take longer than their leases.
 pub(crate) async fn take_turn() -> Option<SemaphorePermit<'static>> {
     static TURNS: Semaphore = Semaphore::const_new(4);
-    // `scripts/faults` chooses how many run at once.
+    // The command of a long run chooses how many run at once.
     if is_long() { None } else { TURNS.acquire().await.ok() }
 }
 
 /// The seed of the schedule and of the clients; what the machine does in between is its own affair.
 pub(crate) fn seed() -> u64 {
     let new = || SystemTime::UNIX_EPOCH.elapsed().unwrap().subsec_nanos().into();
-    env::var("FAULTS_SEED").map_or_else(|_| new(), |seed| seed.parse().expect("FAULTS_SEED is a number"))
+    env::var("TOWER_IDEMPOTENCY_SEED")
+        .map_or_else(|_| new(), |seed| seed.parse().expect("TOWER_IDEMPOTENCY_SEED is a number"))
 }
 
 mod mariadb {
@@ -195,7 +196,7 @@ impl Campaign {
 
     async fn end(&self, clients: Vec<JoinHandle<()>>, seed: u64, faults: Vec<String>) {
         let breaches = self.verdict(clients, seed, faults).await;
-        assert!(breaches.is_empty(), "FAULTS_SEED={seed}: {breaches:#?}");
+        assert!(breaches.is_empty(), "TOWER_IDEMPOTENCY_SEED={seed}: {breaches:#?}");
     }
 
     /// Lets the clients stop, asks for the answer of each key, stops the instances and returns the breaches in the books.
@@ -213,7 +214,7 @@ impl Campaign {
         let ledger = charges(&self.deployment.ledger_url()).await;
         let breaches = breaches(&self.deployment, &self.crowd.answers.seen(), &ledger, &blocked, &codes, &faults);
         let seconds = if is_long() { format!(" FAULTS_SECONDS={}", duration().as_secs()) } else { String::new() };
-        println!("reproduce with FAULTS_SEED={seed}{seconds}");
+        println!("reproduce with TOWER_IDEMPOTENCY_SEED={seed}{seconds}");
         breaches
     }
 

@@ -1,7 +1,7 @@
 //! The primary is killed while clients pay, and its replica takes over.
 //!
 //! Replication is cut shortly before the primary dies, so the replica lacks every commit that did not wait for it. The
-//! tests fail over once. `scripts/faults` repeats the failover with new servers, and injects other faults before each.
+//! tests fail over once. A long run repeats the failover with new servers, and injects other faults before each.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ async fn nothing_is_lost(deployment: impl AsyncFn() -> Deployment) {
     let end = Instant::now() + duration();
     for seed in seed().. {
         let breaches = fail_over(deployment().await, Synchronous, seed).await;
-        assert!(breaches.is_empty(), "FAULTS_SEED={seed}: {breaches:#?}");
+        assert!(breaches.is_empty(), "TOWER_IDEMPOTENCY_SEED={seed}: {breaches:#?}");
         if !is_long() || Instant::now() > end {
             break;
         }

@@ -2,7 +2,7 @@
 //!
 //! Each instance of the [shop] has three routes that share one table. The first finishes partially completed work, and
 //! the second refunds it. The third is a control without `recover`, so it must lose charges. The gateway kills its
-//! callers at chosen points, and other kills come at random. `scripts/faults` adds all other faults, and the SQL stores
+//! callers at chosen points, and other kills come at random. A long run adds all other faults, and the SQL stores
 //! without transactions.
 
 mod shop;
@@ -72,7 +72,7 @@ async fn run(deployment: Deployment) {
     };
     let (faults, _) = tokio::join!(faults, clients);
     let breaches = campaign.verdict(faults).await;
-    assert!(breaches.is_empty(), "FAULTS_SEED={seed}: {breaches:#?}");
+    assert!(breaches.is_empty(), "TOWER_IDEMPOTENCY_SEED={seed}: {breaches:#?}");
 }
 
 type Campaign = Fleet<Client>;

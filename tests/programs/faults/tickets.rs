@@ -2,7 +2,7 @@
 //! response must match what happened.
 //!
 //! There are more [buyers] than seats, and half of them never retry. The gateway of the [shop] loses replies, and kills
-//! handlers and recoveries at [chosen points](plans). Other kills come at random, and `scripts/faults` adds all other
+//! handlers and recoveries at [chosen points](plans). Other kills come at random, and a long run adds all other
 //! faults. At the end, the [oracle] compares the gateway's charges with the shop's [ledger].
 
 mod buyers;

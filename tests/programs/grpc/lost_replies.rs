@@ -55,7 +55,7 @@ async fn call(library: Library, port: u16, order: &str) -> Answer {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
+#[ignore = "needs grpcio and grpc-js; `just release-check` runs it"]
 async fn a_reply_that_is_lost_before_its_headers_is_retried() {
     let shop = GrpcShop::open().await;
     let start =
@@ -72,7 +72,7 @@ async fn a_reply_that_is_lost_before_its_headers_is_retried() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
+#[ignore = "needs grpcio and grpc-js; `just release-check` runs it"]
 async fn a_call_on_a_connection_that_goes_silent_is_retried_only_with_keepalive() {
     let shop = GrpcShop::open().await;
     let start =
@@ -97,7 +97,7 @@ async fn a_call_on_a_connection_that_goes_silent_is_retried_only_with_keepalive(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
+#[ignore = "needs grpcio and grpc-js; `just release-check` runs it"]
 async fn a_reply_that_is_cut_after_its_headers_is_retried_only_by_the_caller_or_the_loop() {
     let shop = GrpcShop::open().await;
     for library in LIBRARIES {
@@ -113,7 +113,7 @@ async fn a_reply_that_is_cut_after_its_headers_is_retried_only_by_the_caller_or_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
+#[ignore = "needs grpcio and grpc-js; `just release-check` runs it"]
 async fn each_library_can_read_the_name_of_a_rejection() {
     let shop = GrpcShop::open().await;
     for library in LIBRARIES {

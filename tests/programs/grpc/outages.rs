@@ -57,7 +57,7 @@ async fn hasty_calls(shop: &GrpcShop) -> Vec<Calls> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
+#[ignore = "needs grpcio and grpc-js; `just release-check` runs it"]
 async fn every_call_gets_its_answer_after_kill_9() {
     let mut shop = GrpcShop::open().await;
     let advised = advised_calls(&shop).await;
@@ -78,7 +78,7 @@ async fn every_call_gets_its_answer_after_kill_9() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
+#[ignore = "needs grpcio and grpc-js; `just release-check` runs it"]
 async fn every_call_gets_its_answer_after_a_database_restart() {
     let shop = GrpcShop::open().await;
     let advised = advised_calls(&shop).await;
@@ -103,7 +103,7 @@ async fn every_call_gets_its_answer_after_a_database_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs grpcio and grpc-js; `scripts/check servers` runs it"]
+#[ignore = "needs grpcio and grpc-js; `just release-check` runs it"]
 async fn after_an_outage_that_outlasts_five_attempts_the_same_key_gets_the_answer() {
     let shop = GrpcShop::open().await;
     let call =

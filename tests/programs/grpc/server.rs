@@ -28,12 +28,14 @@ const GATEWAY: &str = "GRPC_GATEWAY_URL";
 
 /// The process prints its address, and then the name of each rejection.
 pub(super) fn start(database: &str, gateway: &str) -> Running {
-    Running::start_quietly(process::command("grpc::server::serves").env(DATABASE, database).env(GATEWAY, gateway))
+    Running::start_quietly(
+        process::command("grpc::server::child_process_serves").env(DATABASE, database).env(GATEWAY, gateway),
+    )
 }
 
 #[tokio::test]
 #[ignore = "a process that other tests start"]
-async fn serves() {
+async fn child_process_serves() {
     let url = env::var(DATABASE).unwrap();
     let store = PostgresStore::connect(&url).await.unwrap();
     let pool = PgPoolOptions::new().acquire_timeout(Duration::from_secs(5)).connect_lazy(&url).unwrap();

@@ -1,7 +1,7 @@
 //! One client retries a generated handler while errors are injected into its transactions. Then the errors stop, and
 //! the key has to finish. The store works and nothing crashes, so the oracle is stricter than in the main simulation.
 //!
-//! `TOWER_IDEMPOTENCY_SEED=7 scripts/test --test simulation databases::` repeats one history on each database.
+//! `TOWER_IDEMPOTENCY_SEED=7` repeats one history on each database.
 
 use std::{mem, ops::Range, pin::pin, sync::Arc, time::Duration};
 

@@ -41,7 +41,7 @@ impl Place {
             "redis" => Self::Redis(crate::redis_server::Server::shared()),
             #[cfg(feature = "sqlite")]
             "sqlite" => Self::Sqlite(elsewhere(sqlite())),
-            kind => panic!("this build has no store {kind:?}; use `scripts/test --store NAME`"),
+            kind => panic!("this build has no store {kind:?}; enable its feature"),
         }
     }
 

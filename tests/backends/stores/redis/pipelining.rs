@@ -1,6 +1,6 @@
 //! A large write that follows a `WAIT` and is the last command on its connection.
 //!
-//! Valkey 9.1 does not read that write until more bytes arrive. `scripts/check stores` runs these tests on Valkey.
+//! Valkey 9.1 does not read that write until more bytes arrive. `just release-check servers` runs these tests on Valkey.
 
 use std::time::Duration;
 

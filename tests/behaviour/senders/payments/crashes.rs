@@ -27,13 +27,13 @@ const DATABASE: &str = "TEST_WEBHOOK_DATABASE";
 
 /// Starts a process that handles `evt_1` until it is killed. Its call to the notification service never returns.
 fn instance(shop: &WebhookShop) -> Running {
-    let mut command = support::process::command("senders::payments::crashes::handle_an_event");
+    let mut command = support::process::command("senders::payments::crashes::child_process_handles_an_event");
     Running::start_quietly(command.env(DATABASE, shop.database.url()).stdin(Stdio::piped()))
 }
 
 #[tokio::test]
 #[ignore = "a process of the tests in this file"]
-async fn handle_an_event() {
+async fn child_process_handles_an_event() {
     let pool = PgPool::connect(&env::var(DATABASE).expect("a test names the database")).await.unwrap();
     thread::spawn(|| {
         let _ = io::read_to_string(io::stdin());

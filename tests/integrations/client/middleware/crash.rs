@@ -29,7 +29,7 @@ async fn payments_in_flight_during_kill_9_are_made_once_and_reach_their_callers(
     let folder = Folder::new();
     drop(folder.store().await);
     let start = |role| {
-        let mut command = support::process::command("client::middleware::crash::server");
+        let mut command = support::process::command("client::middleware::crash::child_process_serves");
         let server = Running::start(command.env(FILE, folder.file()).env("ROLE", role).stdin(Stdio::piped()));
         let address: SocketAddr = after(&server, "listening on ").parse().unwrap();
         (server, address)
@@ -71,7 +71,7 @@ async fn payments_in_flight_during_kill_9_are_made_once_and_reach_their_callers(
 /// Charges in a step, and then hangs or responds, until the process is killed or its input ends.
 #[tokio::test]
 #[ignore = "a process of the test above"]
-async fn server() {
+async fn child_process_serves() {
     let file = env::var(FILE).expect("the test above names the file");
     thread::spawn(|| {
         let _ = std::io::stdin().read(&mut [0]);

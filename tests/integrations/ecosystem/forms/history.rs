@@ -20,7 +20,7 @@ fn cart(headers: &HeaderMap) -> String {
 }
 
 #[tokio::test]
-#[ignore = "needs Chromium; `scripts/check servers` runs it"]
+#[ignore = "needs Chromium; `just release-check` runs it"]
 async fn after_back_in_chromium_a_cart_loses_nothing_and_no_store_gives_new_keys() {
     let add = async |headers: HeaderMap, body: String| {
         let cookie = format!("cart={}{}.; Path=/", cart(&headers), body.rsplit('=').next().unwrap());

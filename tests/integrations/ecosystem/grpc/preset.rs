@@ -173,7 +173,7 @@ async fn the_refusal_of_a_scope_function_reaches_tonic_as_a_status() {
 }
 
 #[tokio::test]
-#[ignore = "needs grpcio; `scripts/check servers` runs it"]
+#[ignore = "needs grpcio; `just release-check` runs it"]
 async fn the_retry_policy_of_grpcio_reaches_the_replay() {
     let charges = Charges::held();
     let held = charges.clone();

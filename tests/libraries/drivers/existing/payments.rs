@@ -9,7 +9,7 @@ use super::{
     AppState, PgPool, TABLES, count_payments,
     gateway::{Fault, Gateway},
     insert_payment, no_crash_charges_twice_or_loses_a_payment, payouts, runbook,
-    shop::{Reply, Shop},
+    shop::{Reply, WalletShop},
     sqlx, transaction,
 };
 
@@ -21,7 +21,7 @@ const DECLINED: &str = r#"{"email":"anna@example.com","cents":5000}"#;
 pub async fn check(url: &str) {
     let pool = PgPool::connect(url).await.unwrap();
     sqlx::raw_sql(TABLES).execute(&pool).await.unwrap();
-    let shop = async || Shop::open(&pool, url).await;
+    let shop = async || WalletShop::open(&pool, url).await;
     a_retry_after_a_lost_reply_finds_the_charge(shop().await).await;
     a_rejection_after_a_lost_reply_does_not_hide_the_charge(shop().await).await;
     no_response_is_stored_while_the_lookup_leaves_the_charge_in_doubt(shop().await).await;
@@ -41,20 +41,20 @@ pub async fn check(url: &str) {
     no_crash_charges_twice_or_loses_a_payment(pool).await;
 }
 
-async fn a_retry_after_a_lost_reply_finds_the_charge(shop: Shop) {
+async fn a_retry_after_a_lost_reply_finds_the_charge(shop: WalletShop) {
     assert_eq!(shop.pay_during(Fault::LostReply, Some("k"), VALID).await, 502);
     let (retry, replay) = (shop.pay("k", VALID).await, shop.pay("k", VALID).await);
     assert_eq!((retry.status, retry.is_replay, replay.is_replay, &replay.body), (200, false, true, &retry.body));
     shop.assert_paid(1).await;
 }
 
-async fn a_rejection_after_a_lost_reply_does_not_hide_the_charge(shop: Shop) {
+async fn a_rejection_after_a_lost_reply_does_not_hide_the_charge(shop: WalletShop) {
     assert_eq!(shop.pay_during(Fault::LostReply, Some("k"), VALID).await, 502);
     assert_eq!(shop.pay_during(Fault::Blocked, Some("k"), VALID).await, 200);
     shop.assert_paid(1).await;
 }
 
-async fn no_response_is_stored_while_the_lookup_leaves_the_charge_in_doubt(shop: Shop) {
+async fn no_response_is_stored_while_the_lookup_leaves_the_charge_in_doubt(shop: WalletShop) {
     for fault in [Fault::LostReply, Fault::LaggingLookup, Fault::Pending, Fault::Suspended] {
         assert_eq!(shop.pay_during(fault, Some("k"), VALID).await, 502);
     }
@@ -62,7 +62,7 @@ async fn no_response_is_stored_while_the_lookup_leaves_the_charge_in_doubt(shop:
     shop.assert_paid(1).await;
 }
 
-async fn a_decline_is_stored_even_after_a_lost_reply(shop: Shop) {
+async fn a_decline_is_stored_even_after_a_lost_reply(shop: WalletShop) {
     assert_eq!(shop.pay_during(Fault::LostReply, Some("lost"), DECLINED).await, 502);
     for key in ["lost", "new"] {
         let reply = shop.pay(key, DECLINED).await;
@@ -71,7 +71,7 @@ async fn a_decline_is_stored_even_after_a_lost_reply(shop: Shop) {
     shop.assert_paid(0).await;
 }
 
-async fn a_charge_with_the_status_200_counts_only_if_it_has_succeeded(shop: Shop) {
+async fn a_charge_with_the_status_200_counts_only_if_it_has_succeeded(shop: WalletShop) {
     assert_eq!(shop.pay_during(Fault::DeclineWith200, Some("declined"), DECLINED).await, 400);
     assert_eq!(shop.pay_during(Fault::Pending, Some("pending"), VALID).await, 502);
     assert_eq!(shop.count("payments").await, 0);
@@ -79,7 +79,7 @@ async fn a_charge_with_the_status_200_counts_only_if_it_has_succeeded(shop: Shop
     shop.assert_paid(1).await;
 }
 
-async fn an_invalid_email_is_stored_and_the_corrected_request_needs_a_new_key(shop: Shop) {
+async fn an_invalid_email_is_stored_and_the_corrected_request_needs_a_new_key(shop: WalletShop) {
     for is_replay in [false, true] {
         let reply = shop.pay("k", INVALID).await;
         assert_eq!((reply.status, &*reply.body, reply.is_replay), (400, "Invalid email address", is_replay));
@@ -90,14 +90,14 @@ async fn an_invalid_email_is_stored_and_the_corrected_request_needs_a_new_key(sh
     shop.assert_paid(1).await;
 }
 
-async fn a_retry_after_a_failed_insert_does_not_call_the_gateway(shop: Shop) {
+async fn a_retry_after_a_failed_insert_does_not_call_the_gateway(shop: WalletShop) {
     assert_eq!(shop.without_inserts("/payments", Some("k")).await, 500);
     assert_eq!(shop.pay("k", VALID).await.status, 200);
     assert_eq!(shop.gateway.ledger().calls, 1);
     shop.assert_paid(1).await;
 }
 
-async fn a_retry_after_the_retention_gets_the_first_payment(shop: Shop) {
+async fn a_retry_after_the_retention_gets_the_first_payment(shop: WalletShop) {
     let first = shop.pay("k", VALID).await;
     shop.execute("update idempotency_keys set expires_at = now()").await;
     let late = shop.pay("k", VALID).await;
@@ -105,7 +105,7 @@ async fn a_retry_after_the_retention_gets_the_first_payment(shop: Shop) {
     shop.assert_paid(1).await;
 }
 
-async fn the_recovery_ends_each_request_that_nobody_retries(mut shop: Shop) {
+async fn the_recovery_ends_each_request_that_nobody_retries(mut shop: WalletShop) {
     assert_eq!(shop.pay_during(Fault::LostReply, Some("lost"), VALID).await, 502);
     assert_eq!(shop.pay_during(Fault::LostReply, Some("invalid"), INVALID).await, 502);
     assert_eq!(shop.without_inserts("/payments", Some("not-inserted")).await, 500);
@@ -117,7 +117,7 @@ async fn the_recovery_ends_each_request_that_nobody_retries(mut shop: Shop) {
     }
 }
 
-async fn a_request_without_a_key_is_charged_again_and_never_recovered(mut shop: Shop) {
+async fn a_request_without_a_key_is_charged_again_and_never_recovered(mut shop: WalletShop) {
     assert_eq!(shop.pay_during(Fault::LostReply, None, VALID).await, 502);
     assert_eq!(shop.send("/payments", None, VALID).await.status, 200);
     let first = shop.gateway.charges().remove(0);
@@ -132,7 +132,7 @@ async fn a_request_without_a_key_is_charged_again_and_never_recovered(mut shop: 
     assert_eq!(shop.count(kept).await, 1);
 }
 
-async fn one_key_survives_all_failures_in_a_row(mut shop: Shop) {
+async fn one_key_survives_all_failures_in_a_row(mut shop: WalletShop) {
     for fault in [Fault::LostReply, Fault::LaggingLookup] {
         assert_eq!(shop.pay_during(fault, Some("k"), VALID).await, 502);
     }
@@ -144,7 +144,7 @@ async fn one_key_survives_all_failures_in_a_row(mut shop: Shop) {
     shop.assert_paid(1).await;
 }
 
-async fn a_failed_checkout_leaves_nothing_to_recover(shop: Shop) {
+async fn a_failed_checkout_leaves_nothing_to_recover(shop: WalletShop) {
     for key in [Some("k"), None] {
         assert_eq!(shop.send("/checkouts", key, INVALID).await.status, 502);
         shop.gateway.ledger().fault = Some(Fault::LostReply);
@@ -159,7 +159,7 @@ async fn a_failed_checkout_leaves_nothing_to_recover(shop: Shop) {
     assert_eq!((count_payments(&shop.pool, &reference).await, shop.count("payments").await), (1, 1));
 }
 
-async fn after_any_crash_the_client_gets_the_only_checkout_that_has_a_row(shop: Shop) {
+async fn after_any_crash_the_client_gets_the_only_checkout_that_has_a_row(shop: WalletShop) {
     let report = crash::test_async(async |process| {
         let (gateway, key, url) = (Gateway::default(), uuid::Uuid::new_v4().to_string(), shop.url.clone());
         let (ledger, pool, (sender, bodies)) = (gateway.clone(), shop.pool.clone(), std::sync::mpsc::channel());

@@ -12,14 +12,14 @@ use super::{
     AppState, PgPool, app, balance_and_sent, credit_wallet,
     gateway::Fault,
     new_customer, payout, request,
-    shop::{Reply, Shop},
+    shop::{Reply, WalletShop},
 };
 
 /// The balance and the cents sent, after a payout and without one.
 const PAID: (i64, i64) = (0, 100);
 const UNPAID: (i64, i64) = (100, 0);
 
-pub(super) async fn check(shop: impl AsyncFn() -> Shop) {
+pub(super) async fn check(shop: impl AsyncFn() -> WalletShop) {
     a_pending_transfer_counts_as_sent(shop().await).await;
     many_keys_for_one_balance_send_one_payout(shop().await).await;
     a_new_key_after_a_503_does_not_overdraw_the_wallet(shop().await).await;
@@ -35,7 +35,7 @@ pub(super) async fn check(shop: impl AsyncFn() -> Shop) {
     the_recovery_sends_each_debit_that_a_crash_has_left(shop().await).await;
 }
 
-async fn a_pending_transfer_counts_as_sent(shop: Shop) {
+async fn a_pending_transfer_counts_as_sent(shop: WalletShop) {
     let customer = new_customer(&shop.pool).await;
     let first = shop.pay_out(customer, "k").await;
     let retry = shop.pay_out(customer, "k").await;
@@ -43,7 +43,7 @@ async fn a_pending_transfer_counts_as_sent(shop: Shop) {
     assert_eq!(shop.books(customer).await, PAID);
 }
 
-async fn many_keys_for_one_balance_send_one_payout(shop: Shop) {
+async fn many_keys_for_one_balance_send_one_payout(shop: WalletShop) {
     let customer = new_customer(&shop.pool).await;
     let replies = join_all(["a", "b", "c", "d"].map(|key| shop.pay_out(customer, key))).await;
     let mut statuses = Vec::from_iter(replies.iter().map(|reply| reply.status));
@@ -52,7 +52,7 @@ async fn many_keys_for_one_balance_send_one_payout(shop: Shop) {
     assert_eq!(shop.books(customer).await, PAID);
 }
 
-async fn a_new_key_after_a_503_does_not_overdraw_the_wallet(mut shop: Shop) {
+async fn a_new_key_after_a_503_does_not_overdraw_the_wallet(mut shop: WalletShop) {
     let customer = new_customer(&shop.pool).await;
     assert_eq!(shop.pay_out_during(Fault::Down, customer, "first-key").await, 503);
     assert_eq!(shop.pay_out(customer, "new-key").await.status, 422);
@@ -63,7 +63,7 @@ async fn a_new_key_after_a_503_does_not_overdraw_the_wallet(mut shop: Shop) {
     assert_eq!((late.status, late.is_replay), (200, true));
 }
 
-async fn a_rejected_payout_is_credited_once(shop: Shop) {
+async fn a_rejected_payout_is_credited_once(shop: WalletShop) {
     let customer = new_customer(&shop.pool).await;
     assert_eq!(shop.pay_out_during(Fault::Blocked, customer, "k").await, 400);
     let retry = shop.pay_out(customer, "k").await;
@@ -71,7 +71,7 @@ async fn a_rejected_payout_is_credited_once(shop: Shop) {
     assert_eq!((shop.pay_out(customer, "new").await.status, shop.books(customer).await), (200, PAID));
 }
 
-async fn a_rejection_after_a_lost_reply_credits_nothing(shop: Shop) {
+async fn a_rejection_after_a_lost_reply_credits_nothing(shop: WalletShop) {
     let customer = new_customer(&shop.pool).await;
     for (fault, status) in
         [(Fault::LostReply, 502), (Fault::LaggingLookup, 502), (Fault::Suspended, 502), (Fault::Blocked, 200)]
@@ -80,7 +80,7 @@ async fn a_rejection_after_a_lost_reply_credits_nothing(shop: Shop) {
     }
 }
 
-async fn a_transfer_that_fails_later_is_credited_once_by_the_webhook_and_the_retry(shop: Shop) {
+async fn a_transfer_that_fails_later_is_credited_once_by_the_webhook_and_the_retry(shop: WalletShop) {
     // Only a retry after a lost reply learns of the failure. Any other retry gets the stored 200.
     for (fault, end, retry) in
         [(None, "failed", 200), (Some(Fault::LostReply), "failed", 400), (Some(Fault::LostReply), "reversed", 400)]
@@ -100,7 +100,7 @@ async fn a_transfer_that_fails_later_is_credited_once_by_the_webhook_and_the_ret
     }
 }
 
-async fn the_recovery_makes_a_credit_that_has_failed(mut shop: Shop) {
+async fn the_recovery_makes_a_credit_that_has_failed(mut shop: WalletShop) {
     let customer = new_customer(&shop.pool).await;
     shop.execute("alter table payouts add constraint broken check (not has_failed)").await;
     assert_eq!(shop.pay_out_during(Fault::Blocked, customer, "k").await, 500);
@@ -110,13 +110,13 @@ async fn the_recovery_makes_a_credit_that_has_failed(mut shop: Shop) {
     assert_eq!((shop.pay_out(customer, "k").await.status, shop.books(customer).await), (400, UNPAID));
 }
 
-async fn a_payout_without_a_key_debits_nothing(shop: Shop) {
+async fn a_payout_without_a_key_debits_nothing(shop: WalletShop) {
     let customer = new_customer(&shop.pool).await;
     let reply = Reply::to(shop.app.clone(), payout_request(customer, None)).await;
     assert_eq!((reply.status, shop.books(customer).await), (400, UNPAID));
 }
 
-async fn a_retry_after_the_retention_is_not_debited_without_a_transfer(shop: Shop) {
+async fn a_retry_after_the_retention_is_not_debited_without_a_transfer(shop: WalletShop) {
     let customer = new_customer(&shop.pool).await;
     assert_eq!(shop.pay_out(customer, "k").await.status, 200);
     shop.execute("update idempotency_keys set expires_at = now()").await;
@@ -125,7 +125,7 @@ async fn a_retry_after_the_retention_is_not_debited_without_a_transfer(shop: Sho
 }
 
 async fn no_crash_repeats_or_loses_a_debit_a_transfer_or_a_credit(
-    shop: Shop,
+    shop: WalletShop,
     fault: Option<Fault>,
     status: u16,
     expected: (i64, i64),
@@ -139,7 +139,7 @@ async fn no_crash_repeats_or_loses_a_debit_a_transfer_or_a_credit(
     assert!(report.is_safe(), "{report}");
 }
 
-async fn the_recovery_sends_each_debit_that_a_crash_has_left(mut shop: Shop) {
+async fn the_recovery_sends_each_debit_that_a_crash_has_left(mut shop: WalletShop) {
     let mut customers = Vec::new();
     let report = crash::test_async(async |process| {
         let customer = new_customer(&shop.pool).await;
@@ -150,7 +150,7 @@ async fn the_recovery_sends_each_debit_that_a_crash_has_left(mut shop: Shop) {
     });
     let report = report.await;
     assert!(report.is_safe(), "{report}");
-    let all_books = async |shop: &Shop| join_all(customers.iter().map(|customer| shop.books(*customer))).await;
+    let all_books = async |shop: &WalletShop| join_all(customers.iter().map(|customer| shop.books(*customer))).await;
     assert!(all_books(&shop).await.contains(&(0, 0)), "no crash came between a debit and its transfer");
     shop.recover_all("idempotency_keys join payouts on scope = customer::text where status = 'STARTED'").await;
     let books = all_books(&shop).await;
@@ -163,7 +163,7 @@ fn payout_request(customer: i64, key: Option<&str>) -> Request {
     request
 }
 
-impl Shop {
+impl WalletShop {
     async fn pay_out(&self, customer: i64, key: &str) -> Reply {
         Reply::to(self.app.clone(), payout_request(customer, Some(key))).await
     }

@@ -14,7 +14,7 @@ use super::{
     Order, credit_wallet, email,
     gateway::Fault::{self, Down, LostReply, StoredError},
     new_customer, payout, request,
-    shop::{Reply, Shop},
+    shop::{Reply, WalletShop},
     sqlx,
 };
 
@@ -57,14 +57,14 @@ struct Interrupted {
     reference: Option<String>,
 }
 
-pub(super) async fn check(shop: impl AsyncFn() -> Shop) {
+pub(super) async fn check(shop: impl AsyncFn() -> WalletShop) {
     the_table_of_the_runbook_creates_and_loses_no_money(shop().await).await;
     for (mistake, key) in [(Mistake::RetractsFailedCalls, "failed"), (Mistake::LooksUpListedKey, "paid")] {
         a_script_that_departs_from_the_table_pays_a_wallet_out_twice(shop().await, mistake, key).await;
     }
 }
 
-async fn the_table_of_the_runbook_creates_and_loses_no_money(mut shop: Shop) {
+async fn the_table_of_the_runbook_creates_and_loses_no_money(mut shop: WalletShop) {
     shop.app = service::start(&shop, false).await;
     let mut all = Vec::new();
     for case in CASES {
@@ -129,7 +129,11 @@ async fn the_table_of_the_runbook_creates_and_loses_no_money(mut shop: Shop) {
 }
 
 /// The controls, which show that the gateway and the ledger can reveal such a mistake.
-async fn a_script_that_departs_from_the_table_pays_a_wallet_out_twice(mut shop: Shop, mistake: Mistake, key: &str) {
+async fn a_script_that_departs_from_the_table_pays_a_wallet_out_twice(
+    mut shop: WalletShop,
+    mistake: Mistake,
+    key: &str,
+) {
     shop.app = service::start(&shop, false).await;
     let payout = shop.interrupt(CASES.into_iter().find(|case| case.0 == key).unwrap()).await;
     if key == "failed" {
@@ -166,7 +170,7 @@ fn sorted<T: Ord>(mut values: Vec<T>) -> Vec<T> {
     values
 }
 
-impl Shop {
+impl WalletShop {
     async fn request(&self, route: &str, key: &str, customer: i64) -> Reply {
         let mut request = request(route, Some(key), &payout(customer));
         request.extensions_mut().insert(customer);

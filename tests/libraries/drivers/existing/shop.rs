@@ -13,7 +13,7 @@ use super::{
     request, sqlx, start,
 };
 
-pub(super) struct Shop {
+pub(super) struct WalletShop {
     pub(super) app: Router,
     pub(super) pool: PgPool,
     pub(super) url: String,
@@ -26,7 +26,7 @@ pub(super) struct Reply {
     pub(super) body: String,
 }
 
-impl Shop {
+impl WalletShop {
     pub(super) async fn open(pool: &PgPool, url: &str) -> Self {
         let mut shop = Self { app: Router::new(), pool: pool.clone(), url: url.into(), gateway: Gateway::default() };
         shop.restart().await;

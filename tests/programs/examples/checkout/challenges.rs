@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::{Shop, count};
+use super::{CheckoutShop, count};
 
-impl Shop {
+impl CheckoutShop {
     /// Pays with a card that needs a challenge, and returns the client secret.
     async fn begin_challenge(&self, order: usize, round: u64) -> Value {
         let click = json!({ "order": order.to_string(), "round": round, "method": "pm_3ds" });
@@ -27,7 +27,7 @@ impl Shop {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_challenge_goes_to_the_client_and_the_webhook_finishes_the_order() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     let secret = shop.begin_challenge(0, 0).await;
     // A second click and a reload show the same challenge, and no other payment can begin.
     assert_eq!(
@@ -44,7 +44,7 @@ async fn a_challenge_goes_to_the_client_and_the_webhook_finishes_the_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abandoned_challenge_is_canceled_before_the_next_round_even_after_its_keys_have_expired() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     let secret = shop.begin_challenge(0, 0).await;
     shop.pool.run("delete from idempotency_keys; delete from gateway.keys").await;
     assert_eq!([shop.click(0, 0, "pm_card").await, shop.click(0, 1, "pm_card").await], [409, 409]);
@@ -60,7 +60,7 @@ async fn an_abandoned_challenge_is_canceled_before_the_next_round_even_after_its
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_user_can_neither_see_nor_cancel_a_challenge() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     shop.begin_challenge(0, 0).await;
     shop.pool.run("update tokens set user_id = 2").await;
     let page = shop.send(|url| shop.http.get(format!("{url}/v1/orders/0"))).await.unwrap();
@@ -70,7 +70,7 @@ async fn another_user_can_neither_see_nor_cancel_a_challenge() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_challenge_opens_the_next_round_only_when_its_intent_is_canceled() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     let secret = shop.begin_challenge(0, 0).await;
     assert_eq!(shop.end_challenge(&secret, false).await, 200);
     // The same holds if the intent has been processing in between.
@@ -94,7 +94,7 @@ async fn a_failed_challenge_opens_the_next_round_only_when_its_intent_is_cancele
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_challenge_that_succeeds_just_before_it_is_canceled_pays_the_order() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     let secret = shop.begin_challenge(0, 0).await;
     shop.end_challenge(&secret, true).await;
     assert_eq!(shop.cancel(0, 0).await, (200, json!("paid")));
@@ -110,7 +110,7 @@ async fn a_challenge_that_succeeds_just_before_it_is_canceled_pays_the_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cancellation_without_a_reply_opens_no_round_until_the_gateway_confirms_it() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     for order in [0, 1] {
         shop.begin_challenge(order, 0).await;
         shop.proxy.lose_answers_to(Some(b"/v1/payment_intents/"));
@@ -126,7 +126,7 @@ async fn a_cancellation_without_a_reply_opens_no_round_until_the_gateway_confirm
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_challenge_whose_reply_was_lost_is_not_revived_by_the_retry() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     shop.proxy.lose_answers_to(Some(b"amount="));
     assert_eq!(shop.click(0, 0, "pm_3ds").await, 500);
     shop.proxy.heal();

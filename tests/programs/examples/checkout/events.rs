@@ -2,14 +2,14 @@
 
 use serde_json::json;
 
-use super::{Shop, count};
+use super::{CheckoutShop, count};
 
 /// The log field with the other payments of an order that is paid twice.
 const OTHERS: &str = "others=";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_of_another_shop_changes_no_order() {
-    let (shop, other) = tokio::join!(Shop::without_events(), Shop::without_events());
+    let (shop, other) = tokio::join!(CheckoutShop::without_events(), CheckoutShop::without_events());
     assert_eq!(shop.click(1, 0, "pm_bank").await, 202);
     // The other shop runs the same program, and has orders with the same IDs and prices.
     for (order, status) in [(0, "open"), (1, "processing")] {
@@ -29,7 +29,7 @@ async fn an_event_of_another_shop_changes_no_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_with_another_amount_or_currency_is_reported_and_ships_nothing() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     assert_eq!(shop.click(0, 0, "pm_bank").await, 202);
     shop.proxy.lose_answers_to(Some(b"amount="));
     assert_eq!(shop.click(1, 0, "pm_bank").await, 500);
@@ -52,7 +52,7 @@ async fn an_event_with_another_amount_or_currency_is_reported_and_ships_nothing(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_success_for_one_order_is_reported_with_both_payments() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     // A failed round succeeds after the next one, and before the next one.
     for (order, method, code) in [(0, "pm_card", 201), (1, "pm_bank", 202)] {
         assert_eq!([shop.click(order, 0, "pm_declined").await, shop.click(order, 1, method).await], [402, code]);
@@ -78,7 +78,7 @@ async fn a_second_success_for_one_order_is_reported_with_both_payments() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_failure_of_another_intent_does_not_end_a_round() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     assert_eq!([shop.click(0, 0, "pm_bank").await, shop.click(1, 0, "pm_declined").await], [202, 402]);
     let other = json!({ "id": shop.intent(1, 0).await["id"] });
     for kind in ["payment_failed", "canceled"] {
@@ -89,7 +89,7 @@ async fn the_failure_of_another_intent_does_not_end_a_round() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_ignored_event_is_handled_if_it_is_resent_once_the_shop_wants_it() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     shop.proxy.lose_answers_to(Some(b"amount="));
     assert_eq!(shop.click(0, 0, "pm_card").await, 500);
     let intent = shop.intent(0, 0).await;
@@ -105,7 +105,7 @@ async fn an_ignored_event_is_handled_if_it_is_resent_once_the_shop_wants_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_of_a_connected_account_ships_nothing() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     assert_eq!(shop.click(0, 0, "pm_bank").await, 202);
     let mut event = json!({ "type": "payment_intent.succeeded", "account": "acct_1" });
     event["data"]["object"] = shop.intent(0, 0).await;

@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use super::{Shop, count};
+use super::{CheckoutShop, count};
 use crate::cli::program::Program;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_person_ends_a_stored_500_with_the_results_that_the_guide_gives() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     for (order, method) in [(0, "pm_error"), (1, "pm_error_unpaid"), (0, "pm_error"), (1, "pm_error_unpaid")] {
         assert_eq!(shop.click(order, 0, method).await, 500);
     }
@@ -25,7 +25,7 @@ async fn a_person_ends_a_stored_500_with_the_results_that_the_guide_gives() {
 /// A control, which shows why the guide reads every page.
 #[tokio::test(flavor = "multi_thread")]
 async fn settling_by_the_first_page_lets_the_customer_pay_twice() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     assert_eq!(shop.click(0, 0, "pm_error").await, 500);
     shop.add_newer_intents(10).await;
     let record = shop.half_done().remove(0);
@@ -37,7 +37,7 @@ async fn settling_by_the_first_page_lets_the_customer_pay_twice() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_of_the_list_holds_from_1_to_100_intents() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     shop.add_newer_intents(100).await;
     for (limit, has_more) in [(1, true), (99, true), (100, false)] {
         let page = shop.page(&format!("?limit={limit}")).await;
@@ -51,7 +51,7 @@ async fn a_page_of_the_list_holds_from_1_to_100_intents() {
 /// A control, which shows why the guide uses the list.
 #[tokio::test(flavor = "multi_thread")]
 async fn settling_by_an_empty_search_result_lets_the_customer_pay_twice() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     assert_eq!(shop.click(0, 0, "pm_error").await, 500);
     let record = shop.half_done().remove(0);
     let search = format!("/search?query=metadata['key']:'{}'", record["unfinished"][0]["key"].as_str().unwrap());
@@ -68,7 +68,7 @@ fn intent_of<'a>(record: &Value, listed: &'a [Value]) -> Option<&'a Value> {
     listed.iter().find(|it| it["metadata"]["key"] == record["unfinished"][0]["key"])
 }
 
-impl Shop {
+impl CheckoutShop {
     /// Adds the payments of other shops with the same account, which are newer than all others.
     async fn add_newer_intents(&self, count: usize) {
         let insert = format!(

@@ -1,10 +1,10 @@
 //! Calls that the gateway rejects. Only a rejection that it has saved under the key starts a new round.
 
-use super::{Shop, count};
+use super::{CheckoutShop, count};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_call_is_logged_and_leaves_its_round_to_another_card() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     let statuses = [400, 401, 402, 403, 429];
     for (order, status) in statuses.into_iter().enumerate() {
         shop.reject(Some(status)).await;
@@ -20,7 +20,7 @@ async fn a_rejected_call_is_logged_and_leaves_its_round_to_another_card() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn any_other_status_leaves_the_outcome_unknown_and_keeps_the_first_card() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     shop.reject(Some(404)).await;
     assert_eq!((shop.click(0, 0, "pm_card").await, shop.half_done().len()), (500, 1));
     shop.reject(None).await;
@@ -29,7 +29,7 @@ async fn any_other_status_leaves_the_outcome_unknown_and_keeps_the_first_card() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stored_rejection_blocks_neither_another_card_nor_a_corrected_price() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     assert_eq!([shop.click(0, 0, "pm_unknown").await, shop.click(0, 0, "pm_card").await], [402, 402]);
     assert_eq!(shop.state(0).await, ("open".into(), 1));
     assert_eq!(shop.click(0, 1, "pm_card").await, 201);
@@ -42,7 +42,7 @@ async fn a_stored_rejection_blocks_neither_another_card_nor_a_corrected_price() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rejection_after_a_lost_reply_allows_no_second_payment() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     shop.proxy.lose_answers_to(Some(b"amount="));
     assert_eq!(shop.click(0, 0, "pm_card").await, 500);
     shop.proxy.heal();
@@ -57,7 +57,7 @@ async fn a_rejection_after_a_lost_reply_allows_no_second_payment() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replayed_rejection_proves_that_the_lost_call_has_failed() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     shop.proxy.lose_answers_to(Some(b"amount="));
     assert_eq!(shop.click(0, 0, "pm_unknown").await, 500);
     shop.proxy.heal();
@@ -68,7 +68,7 @@ async fn a_replayed_rejection_proves_that_the_lost_call_has_failed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_reason_of_the_gateway_is_logged_and_cannot_forge_a_line() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     assert_eq!(shop.click(0, 0, "pm_declined").await, 402);
     assert_eq!(shop.click(1, 0, "pm_x\r\nforged \u{1b}[2K\u{85}\u{2028}").await, 402);
     let log = shop.log();
@@ -78,7 +78,7 @@ async fn the_reason_of_the_gateway_is_logged_and_cannot_forge_a_line() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_lost_record_another_card_does_not_pay_the_round_again() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     shop.proxy.lose_answers_to(Some(b"amount="));
     assert_eq!(shop.click(0, 0, "pm_card").await, 500);
     shop.proxy.heal();
@@ -90,7 +90,7 @@ async fn after_a_lost_record_another_card_does_not_pay_the_round_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replayed_429_leaves_the_outcome_unknown() {
-    let shop = Shop::without_events().await;
+    let shop = CheckoutShop::without_events().await;
     shop.proxy.lose_answers_to(Some(b"amount="));
     assert_eq!(shop.click(0, 0, "pm_card").await, 500);
     shop.proxy.heal();

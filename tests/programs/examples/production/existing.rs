@@ -6,7 +6,7 @@ use super::*;
 
 #[expect(dead_code, reason = "these tests do not call its `main`")]
 mod server {
-    /// Gives sqlx 0.9 the `query` of 0.8. `scripts/check package` builds the same file with the real sqlx 0.8.
+    /// Gives sqlx 0.9 the `query` of 0.8. `just release-check` builds the same file with the real sqlx 0.8.
     mod sqlx {
         pub(super) use ::sqlx::*;
 

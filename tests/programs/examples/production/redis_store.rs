@@ -149,7 +149,7 @@ async fn a_failover_that_loses_the_reply_to_a_commit_gives_a_stored_500_and_repe
     service.finish("b").await;
 }
 
-#[ignore = "it waits for real timeouts, so `scripts/check long` runs it"]
+#[ignore = "it waits for real timeouts, so `just release-check` runs it"]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_that_vanishes_gives_503_or_a_stored_500_and_repeats_no_write() {
     let trial = async |(moment, status, retried)| {

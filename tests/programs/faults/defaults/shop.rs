@@ -16,7 +16,7 @@ use crate::faults::{
     gateway::{Action, Caller},
 };
 
-pub(super) const TEST: &str = "faults::defaults::shop::open";
+pub(super) const TEST: &str = "faults::defaults::shop::child_process_serves";
 
 /// The variable with the [`Setup`].
 pub(super) const SETUP: &str = "TEST_SETUP";
@@ -32,7 +32,7 @@ pub(super) enum Setup {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a part of other tests"]
-async fn open() {
+async fn child_process_serves() {
     let arguments = env::var(ARGUMENTS).unwrap();
     let url = arguments.lines().nth(1).unwrap();
     match url.split_once(':').unwrap() {

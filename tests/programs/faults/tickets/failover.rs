@@ -28,7 +28,7 @@ pub(super) enum Failover {
     Planned,
 }
 
-/// Fails over once. `scripts/faults` repeats that with new servers, and breaks other things before each failover.
+/// Fails over once. A long run repeats that with new servers, and breaks other things before each failover.
 pub(super) async fn fail_over(deployment: impl AsyncFn() -> Deployment, failover: Failover) {
     let _turn = take_turn().await;
     let end = Instant::now() + duration();

@@ -23,7 +23,7 @@ use crate::faults::{
     gateway::{Action, Caller, Point},
 };
 
-pub(super) const TEST: &str = "faults::tickets::shop::open";
+pub(super) const TEST: &str = "faults::tickets::shop::child_process_serves";
 
 /// How the response begins if the handler's decision could not read the seats.
 const CHECK_FAILED: &str = "cannot read the seats";
@@ -54,7 +54,7 @@ impl Setup {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a part of other tests"]
-async fn open() {
+async fn child_process_serves() {
     // MariaDB lets `root` write to a read-only server.
     let url = env::var(ARGUMENTS).unwrap().lines().nth(1).unwrap().replace("//root@", "//shop@");
     let setup = serde_json::from_str(&env::var(SETUP).unwrap()).unwrap();

@@ -99,7 +99,7 @@ async fn a_once_in_memory_has_the_lease_and_the_retention_of_its_row() {
     assert!(runs().await);
 }
 
-#[ignore = "it waits for real timeouts, so `scripts/check long` runs it"]
+#[ignore = "it waits for real timeouts, so `just release-check` runs it"]
 #[tokio::test]
 async fn a_transactional_layer_has_the_lease_and_the_waits_of_its_row() {
     let [lease, waits, _] = row("[transactional]");

@@ -27,7 +27,7 @@ async fn the_pool_sets_a_lock_timeout_unless_the_role_has_one() {
     assert_eq!(printed_pool(&database).text("show lock_timeout").await, "7s");
 }
 
-#[ignore = "it waits for real timeouts, so `scripts/check long` runs it"]
+#[ignore = "it waits for real timeouts, so `just release-check` runs it"]
 #[tokio::test]
 async fn a_migration_that_waits_leaves_an_invalid_index_only_on_the_pool() {
     let advised = Server::shared().database().await;

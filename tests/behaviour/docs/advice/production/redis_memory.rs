@@ -13,7 +13,7 @@ fn used_memory(server: &Server) -> u64 {
     info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap().parse().unwrap()
 }
 
-#[ignore = "the figures depend on the server's version and allocator, so only `scripts/check long` runs it"]
+#[ignore = "the figures depend on the server's version and allocator, so only `just release-check` runs it"]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_takes_the_memory_that_the_page_states() {
     let page = support::read("docs/costs.md");

@@ -12,7 +12,7 @@ use std::{
 use serde_json::{Value, json};
 use tokio::{task::block_in_place, time::sleep};
 
-use crate::existing::{gateway::Charge, shop::Shop};
+use crate::existing::{gateway::Charge, shop::WalletShop};
 
 const RUNBOOK: &str = include_str!("../../../../../docs/reconciling.md");
 
@@ -26,7 +26,7 @@ pub(super) enum Mistake {
 }
 
 pub(super) struct Operator<'a> {
-    pub(super) shop: &'a Shop,
+    pub(super) shop: &'a WalletShop,
     mistake: Option<Mistake>,
     /// The first cells of the rows that no step has matched yet.
     pub(super) unused_rows: BTreeSet<&'static str>,
@@ -84,7 +84,7 @@ impl Facts {
 }
 
 impl<'a> Operator<'a> {
-    pub(super) fn new(shop: &'a Shop, mistake: Option<Mistake>) -> Self {
+    pub(super) fn new(shop: &'a WalletShop, mistake: Option<Mistake>) -> Self {
         Self { shop, mistake, unused_rows: table().map(|(row, _)| row).collect() }
     }
 

@@ -7,11 +7,11 @@ use tower_idempotency::{Attempt, IdempotencyLayer, PostgresStore};
 
 use crate::existing::{
     ApiError, AppState, Order, Payment, User, charge, create_payment, create_payout, debit_wallet, pay, pay_out,
-    shop::Shop, transaction,
+    shop::WalletShop, transaction,
 };
 
 /// Starts an instance, which repeats no step by itself, as if the gateway's keys had expired.
-pub(super) async fn start(shop: &Shop, runs_scan: bool) -> Router {
+pub(super) async fn start(shop: &WalletShop, runs_scan: bool) -> Router {
     let state = AppState { pool: shop.pool.clone(), gateway: shop.gateway.clone() };
     let [for_payments, for_payouts, for_tickets, for_bundles] = [(); 4].map(|()| state.clone());
     let layer = IdempotencyLayer::new(PostgresStore::connect(&shop.url).await.unwrap())
