@@ -50,8 +50,8 @@ pub(crate) enum Retry {
     Conflict,
     /// One call in the batch caused the failure, so each call is resent on its own.
     SplitBatch,
-    /// Another session has locked the record, and nothing was written. The call is resent outside the batches, so that
-    /// it delays no other call.
+    /// Another session has locked the record, and nothing was written. A batch is resent in groups until the call is
+    /// alone. That call is then resent outside the batches, so that it delays no other call.
     RowLocked,
     /// The connection broke, or the call needs a different command. The call is resent once, with the next batch.
     Resend,

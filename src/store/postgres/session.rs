@@ -35,7 +35,7 @@ use crate::store::{
 /// How long a call waits for a locked row, in milliseconds. After that it is retried outside of the batches.
 pub(super) const LOCK_TIMEOUT_MS: i64 = 50;
 
-/// The lock timeout for each call of a batch that hit a locked row. It is shorter, because all other calls are waiting.
+/// The lock timeout for each part of a batch that hit a locked row. It is shorter, because all other calls are waiting.
 pub(super) const SPLIT_LOCK_TIMEOUT_MS: i64 = 10;
 
 pub(super) type Table = server::Table<PgDialect>;

@@ -263,3 +263,90 @@ fn a_found_record_goes_only_to_earlier_claims_that_would_have_found_the_same() {
         assert_eq!(waiting.try_recv().unwrap_err(), oneshot::error::TryRecvError::Empty);
     }
 }
+
+/// A store in which a statement fails if it has a call for a locked record.
+struct Locking {
+    locked: HashSet<RecordId>,
+    /// How many statements find the locks before they are gone.
+    locked_for: usize,
+    /// The number of calls in each statement so far.
+    sent: Mutex<Vec<usize>>,
+}
+
+impl Backend for Locking {
+    type Session = ();
+
+    fn batching(&self) -> Batching {
+        Batching::ByKind
+    }
+
+    async fn connect(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// The attempt in each result is the number of its call.
+    async fn send(&self, (): &mut (), calls: &[Call], _: bool) -> Result<Vec<WriteResult>, StoreError> {
+        let mut sent = self.sent.lock().unwrap();
+        sent.push(calls.len());
+        if sent.len() <= self.locked_for && calls.iter().any(|call| self.locked.contains(&call.id)) {
+            return Err(StoreError::unavailable("the row is locked").with(Retry::RowLocked));
+        }
+        let attempts = calls.iter().map(|call| call.id.key().as_str().parse().unwrap());
+        Ok(attempts.map(|attempt| Ok(Written::Claimed(Claimed::Acquired { attempt }))).collect())
+    }
+}
+
+/// What became of a full batch.
+struct SentBatch {
+    statements: usize,
+    /// The numbers of the calls that were reported as locked.
+    locked: Vec<usize>,
+}
+
+/// Sends a full batch, in which the calls with these numbers meet a lock that lasts for some statements.
+async fn send_beside_locks(locked: &[usize], locked_for: usize) -> SentBatch {
+    let locked = locked.iter().copied().map(numbered).collect();
+    let store = Locking { locked, locked_for, sent: Mutex::default() };
+    let call = |number| Call::new(&numbered(number), Write::Release(Token::random()));
+    let calls = Vec::from_iter((0..MAX_BATCH_CALLS).map(call));
+    let outcomes = send(&store, &mut (), &calls).await;
+    assert_eq!(outcomes.len(), calls.len());
+    let mut locked = Vec::new();
+    for (number, outcome) in outcomes.into_iter().enumerate() {
+        match outcome {
+            Ok(Written::Claimed(Claimed::Acquired { attempt })) => assert_eq!(attempt as usize, number),
+            Err(error) if error.retry() == Retry::RowLocked => locked.push(number),
+            other => panic!("{other:?}"),
+        }
+    }
+    let statements = store.sent.lock().unwrap().len();
+    SentBatch { statements, locked }
+}
+
+#[tokio::test]
+async fn a_lock_that_has_gone_costs_a_full_batch_ten_statements() {
+    let all = Vec::from_iter(0..MAX_BATCH_CALLS);
+    let sent = send_beside_locks(&all, 1).await;
+    assert!(sent.statements <= 10, "{} statements", sent.statements);
+    assert_eq!(sent.locked, [0_usize; 0]);
+}
+
+#[tokio::test]
+async fn one_locked_row_costs_a_full_batch_at_most_24_statements() {
+    for number in 0..MAX_BATCH_CALLS {
+        let sent = send_beside_locks(&[number], usize::MAX).await;
+        assert!(sent.statements <= 24, "{} statements if call {number} is locked", sent.statements);
+        assert_eq!(sent.locked, [number]);
+    }
+}
+
+#[tokio::test]
+async fn many_locked_rows_fail_only_their_own_calls_in_a_bounded_number_of_statements() {
+    for step in 1..=16 {
+        let locked = Vec::from_iter((step - 1..MAX_BATCH_CALLS).step_by(step));
+        let sent = send_beside_locks(&locked, usize::MAX).await;
+        let most = if step == 1 { MAX_BATCH_CALLS } else { MAX_BATCH_CALLS * 3 / 2 };
+        assert!(sent.statements <= 1 + most, "{} statements if one call in {step} is locked", sent.statements);
+        assert_eq!(sent.locked, locked);
+    }
+}

@@ -5,6 +5,7 @@
 
 mod deployment;
 mod duplicates;
+mod locks;
 mod lookups;
 mod owners;
 mod records;
