@@ -27,6 +27,13 @@ async fn shop_with(text: &str) -> (CommitShop, PgPool, Proxy) {
     (shop, pool, proxy)
 }
 
+/// Returns whether `commit and chain` begins a new transaction although the old one has a savepoint. Early minor
+/// releases of PostgreSQL 12 and 13 only commit, so the statements that follow a successful commit fail.
+async fn chains_after_a_savepoint(pool: &PgPool) -> bool {
+    let probe = "begin; savepoint first; commit and chain; savepoint second; rollback";
+    sqlx::raw_sql(probe).execute(pool).await.is_ok()
+}
+
 #[tokio::test]
 async fn if_sqlx_renames_its_savepoints_commits_work_and_the_guard_holds() {
     let (shop, _, proxy) = shop_with("SAVEPOINT _next").await;
@@ -51,7 +58,10 @@ async fn each_ending_keeps_the_connection_and_a_correct_closure_causes_no_error_
     };
     shop.post("k", gives_up).await;
     assert_eq!(shop.take_rows().await, ["seat"]);
-    assert!(!proxy.replies().contains("ERROR"), "{:?}", proxy.replies());
+    let replies = proxy.replies();
+    if chains_after_a_savepoint(&pool).await {
+        assert!(!replies.contains("ERROR"), "{replies:?}");
+    }
 
     for script in [vec![fail()], vec![Try(vec![fail()])], vec![sql("rollback")], vec![sql("commit"), Refuse]] {
         assert_eq!(shop.book_anew(script).await, 422);
