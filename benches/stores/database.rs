@@ -7,7 +7,7 @@ use std::{
         fs::{MetadataExt, chown},
         process::CommandExt,
     },
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
@@ -28,22 +28,28 @@ pub enum Kind {
 const POSTGRES: &str = "
     PATH=$PATH:$(ls -d /usr/lib/postgresql/*/bin | sort -V | tail -n 1)
     initdb -D data -U bench -A trust -E UTF8 --no-locale &&
-        exec postgres -D data -p $port -k '' -c shared_buffers=512MB -c max_connections=200";
+        exec $wrapper postgres -D data -p $port -k '' -c shared_buffers=512MB -c max_connections=200 $settings";
 
+/// Without a maximum for its buffer pool, a recent MariaDB reserves more address space than valgrind has.
 const MARIADB: &str = "
     set -- --no-defaults --datadir=\"$PWD/data\"
     mariadb-install-db \"$@\" --auth-root-authentication-method=normal --skip-test-db &&
-        exec mariadbd \"$@\" --port=$port --bind-address=127.0.0.1 --socket=socket --skip-name-resolve \
+        exec $wrapper mariadbd \"$@\" --port=$port --bind-address=127.0.0.1 --socket=socket --skip-name-resolve \
             --innodb-flush-log-at-trx-commit=1 --innodb-buffer-pool-size=512M --innodb-log-file-size=512M \
-            --innodb-use-native-aio=0 --max-connections=300";
+            --innodb-use-native-aio=0 --max-connections=300 --loose-innodb-buffer-pool-size-max=512M";
 
 const REDIS: &str = "
     exec redis-server --port $port --bind 127.0.0.1 --databases 1000 --save '' --appendonly yes --appendfsync everysec";
 
+/// Precedes `POSTGRES` or `MARIADB` to run the server under callgrind. The work of a vacuum would count as a request's.
+const UNDER_CALLGRIND: &str = "
+    wrapper='valgrind --quiet --tool=callgrind --trace-children=yes --vgdb-prefix='$PWD/vgdb
+    settings='-c autovacuum=off'";
+
 /// Runs a server until the input ends, which the kernel sees to however the bench ends. On `QUIT` PostgreSQL ends at
 /// once; Redis needs `TERM`.
 const KEEPER: &str = r#"
-    port=$1
+    port=$1 wrapper= settings=
     PATH=$PATH:/usr/sbin
     trap : QUIT TERM
     (eval "$2") >log 2>&1 &
@@ -56,6 +62,7 @@ const KEEPER: &str = r#"
 /// A running database; stopped and removed when dropped.
 pub struct Database {
     keeper: Child,
+    folder: PathBuf,
     url: String,
     made: u32,
     /// The names of the servers that are compared on it.
@@ -65,6 +72,25 @@ pub struct Database {
 impl Database {
     /// `proxy` gets the server's port, and returns the port to connect to.
     pub async fn start(kind: Kind, parent: &Path, proxy: impl FnOnce(u16) -> io::Result<u16>) -> Outcome<Self> {
+        Self::start_after("", kind, parent, proxy).await
+    }
+
+    /// Starts PostgreSQL or MariaDB under callgrind. The pipes for `vgdb` are in its [`folder`](Self::folder).
+    pub async fn start_under_callgrind(kind: Kind, parent: &Path) -> Outcome<Self> {
+        for program in ["valgrind", "vgdb"] {
+            let started = Command::new(program).arg("--help").output();
+            started.map_err(|error| format!("{program} did not start, so install valgrind: {error}"))?;
+        }
+        Self::start_after(UNDER_CALLGRIND, kind, parent, Ok).await
+    }
+
+    /// Runs the shell commands of `prelude`, and then the server.
+    async fn start_after(
+        prelude: &str,
+        kind: Kind,
+        parent: &Path,
+        proxy: impl FnOnce(u16) -> io::Result<u16>,
+    ) -> Outcome<Self> {
         const PATIENCE: Duration = Duration::from_secs(60);
         /// PostgreSQL and MariaDB refuse to run as root.
         const NOBODY: u32 = 65534;
@@ -79,16 +105,17 @@ impl Database {
             Kind::Mysql => (MARIADB, format!("mysql://root@127.0.0.1:{entrance}/bench")),
             Kind::Redis => (REDIS, format!("redis://127.0.0.1:{entrance}/")),
         };
+        let script = format!("{prelude}{script}");
         fs::create_dir(&folder)?;
         let mut keeper = Command::new("sh");
-        keeper.args(["-c", KEEPER, "keeper", &port.to_string(), script]).current_dir(&folder).stdin(Stdio::piped());
+        keeper.args(["-c", KEEPER, "keeper", &port.to_string(), &script]).current_dir(&folder).stdin(Stdio::piped());
         // An interrupt at the terminal is for the bench, this has to clean up after it.
         keeper.process_group(0);
         if fs::metadata(&folder)?.uid() == 0 {
             chown(&folder, Some(NOBODY), Some(NOBODY))?;
             keeper.uid(NOBODY).gid(NOBODY);
         }
-        let mut database = Self { keeper: keeper.spawn()?, url, made: 0, servers: Vec::new() };
+        let mut database = Self { keeper: keeper.spawn()?, folder, url, made: 0, servers: Vec::new() };
         let start = Instant::now();
         loop {
             match store::open(&database.fresh(), 1, None).await {
@@ -97,12 +124,16 @@ impl Database {
                     return Ok(database);
                 }
                 Err(error) if start.elapsed() > PATIENCE => {
-                    let log = fs::read_to_string(folder.join("log"))?;
+                    let log = fs::read_to_string(database.folder.join("log"))?;
                     return Err(format!("the database did not start: {error}\n{log}").into());
                 }
                 Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
             }
         }
+    }
+
+    pub fn folder(&self) -> &Path {
+        &self.folder
     }
 
     /// Returns an address for [`store::open`] that nobody used before.

@@ -16,6 +16,7 @@ mod production;
 mod purge;
 mod requests;
 mod server;
+mod server_instructions;
 mod sql;
 mod store;
 mod written;
@@ -122,6 +123,9 @@ enum Question {
     /// How soon 300 and 3,000 clients are served after a crash, with expired keys, and as duplicates of one key. Each
     /// row is measured once.
     BadDay,
+    /// The instructions that the database server executes for a transaction by hand, transactional mode and `commit`.
+    /// Needs PostgreSQL or MariaDB, and valgrind.
+    ServerInstructions,
 }
 
 fn main() -> Outcome<()> {
@@ -146,6 +150,12 @@ fn main() -> Outcome<()> {
         let names_store = Options::command().get_matches().value_source("store") == Some(ValueSource::CommandLine);
         let stores = if names_store { &[options.store] } else { Kind::value_variants() };
         return bad_day::measure(&options, stores);
+    }
+    if options.question == Question::ServerInstructions {
+        if !matches!(options.store, Kind::Postgres | Kind::Mysql) {
+            return Err("`server-instructions` needs --store postgres or --store mysql".into());
+        }
+        return Builder::new_current_thread().enable_all().build()?.block_on(server_instructions::measure(&options));
     }
     if options.default_pool {
         options.pool = Some(sql::DEFAULT_POOL);
@@ -190,7 +200,7 @@ fn main() -> Outcome<()> {
                 Question::Growth => growth::compare(&mut database, &options).await?,
                 #[cfg(not(feature = "growth"))]
                 Question::Growth => return Err("`growth` has to be the first argument".into()),
-                Question::BadDay => unreachable!("it starts its own databases"),
+                Question::BadDay | Question::ServerInstructions => unreachable!("it starts its own databases"),
             }
         }
         Ok(())
