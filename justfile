@@ -11,6 +11,9 @@ nextest := "cargo nextest run --locked --workspace --features full"
 # The other workspaces are linted in the root's build folder, which already has many of their dependencies.
 clippy_of := clippy + " --target-dir target --manifest-path"
 
+# `fresh_store` lists the tests that call it in this file, so that `test` can repeat them on each store.
+callers := "target/fresh-store-callers"
+
 # These tests are marked as ignored, because they need a program that `test` builds, a file, or the right to mount.
 needs_programs := "test(previous_release) | test(postgres::the_recipe_) | test(the_pool_works_on_sqlx_0_8)"
 needs_vectors := if env("TOWER_IDEMPOTENCY_VECTORS", "") != "" { "test(public_vectors)" } else { "none()" }
@@ -41,10 +44,11 @@ lint: formatting other-languages
 
 # Runs the tests on every store, with other libraries, and beside the previous release. The profile `ci` omits the slowest.
 test profile="default":
-    {{ nextest }} --profile {{ profile }}
+    mkdir -p target && : >{{ callers }}
+    TOWER_IDEMPOTENCY_FRESH_STORE_CALLERS=$PWD/{{ callers }} {{ nextest }} --profile {{ profile }}
     cargo test --quiet --locked --workspace --features full --doc
     for store in wrapped sqlite redis mysql postgres; do \
-        TOWER_IDEMPOTENCY_TEST_STORE=$store {{ nextest }} --profile each-store; \
+        TOWER_IDEMPOTENCY_TEST_STORE=$store {{ nextest }} --test behaviour -- --exact $(sort -u {{ callers }}); \
     done
     cargo test --quiet --locked --no-fail-fast --manifest-path tests/libraries/Cargo.toml
     scripts/build-previous-release

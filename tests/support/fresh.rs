@@ -4,7 +4,10 @@ mod place;
 
 use std::{
     collections::HashSet,
-    env, mem,
+    env,
+    fs::File,
+    io::Write,
+    mem,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
@@ -22,6 +25,9 @@ use place::Place;
 /// Names the kind of store: `memory` (the default), `postgres`, `mysql`, `sqlite`, `redis`, and
 /// `encrypted` and `cached` for these wrappers around one in memory, `wrapped` for both.
 const KIND: &str = "TOWER_IDEMPOTENCY_TEST_STORE";
+
+/// Names a file that collects the tests which call [`fresh_store`]. `just test` repeats only those on each store.
+const CALLERS: &str = "TOWER_IDEMPOTENCY_FRESH_STORE_CALLERS";
 
 /// The kinds of store that this build has, for [`Fresh::of`].
 pub const KINDS: &[&str] = &[
@@ -46,6 +52,10 @@ pub fn sql_kinds() -> impl Iterator<Item = &'static str> {
 /// Returns an empty store of the kind that the environment names. Clones share it.
 #[track_caller]
 pub fn fresh_store() -> Fresh {
+    if let Some(path) = env::var_os(CALLERS) {
+        let line = env::var("NEXTEST_TEST_NAME").unwrap() + "\n";
+        File::options().append(true).open(path).unwrap().write_all(line.as_bytes()).unwrap();
+    }
     let kind = env::var(KIND).unwrap_or_else(|_| "memory".to_owned());
     Fresh::of(&kind)
 }

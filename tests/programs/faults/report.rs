@@ -67,7 +67,9 @@ pub(crate) fn breaches(
         .map(|(status, times)| (status.map_or_else(|| "broken off".to_owned(), |status| status.to_string()), *times));
     let requests: usize = seen.statuses.values().sum();
     println!(
-        "| {} | {} | {requests} | {} | {} | {again} | {compared} | {differing} | {} | {} |\n  faults: {}\n  answers: {}",
+        "{}: {} keys, {requests} requests, {} faults, {} charges, {again} keys charged again, \
+         {compared} responses compared, {differing} keys with two responses, {} keys blocked, {} violations\n  \
+         faults: {}\n  answers: {}",
         deployment.name(),
         seen.keys.len(),
         faults.len(),
