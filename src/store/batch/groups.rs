@@ -42,7 +42,7 @@ impl Groups {
         self.is_one_by_one = reason == Retry::SplitBatch;
     }
 
-    /// Notes that a group has failed and is not resent.
+    /// Notes that a call of a group has failed, and that the group is not resent.
     pub(super) fn note_failure(&mut self) {
         self.suspects = 0;
         self.next_len = 1;

@@ -289,7 +289,9 @@ impl Backend for Locking {
         let mut sent = self.sent.lock().unwrap();
         sent.push(calls.len());
         if sent.len() <= self.locked_for && calls.iter().any(|call| self.locked.contains(&call.id)) {
-            return Err(StoreError::unavailable("the row is locked").with(Retry::RowLocked));
+            let error = StoreError::unavailable("the row is locked").with(Retry::RowLocked);
+            // PostgreSQL reports the lock of a single claim as that claim's result.
+            return if calls.len() == 1 { Ok(vec![Err(error)]) } else { Err(error) };
         }
         let attempts = calls.iter().map(|call| call.id.key().as_str().parse().unwrap());
         Ok(attempts.map(|attempt| Ok(Written::Claimed(Claimed::Acquired { attempt }))).collect())
