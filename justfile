@@ -1,6 +1,7 @@
 # The commands for contributors. CONTRIBUTING.md explains them, and environment.yml has the tools that they call.
 
 set shell := ["bash", "-euo", "pipefail", "-c"]
+set ignore-comments
 
 export PATH := justfile_directory() / "target/tools/bin:" + env("PATH")
 
@@ -28,7 +29,7 @@ setup *apt_options:
     {{ sudo }} apt-get update --quiet=2
     {{ sudo }} apt-get install --no-install-recommends {{ apt_options }} \
         postgresql pgbouncer redis-server mariadb-server-core mariadb-client-core rabbitmq-server \
-        libfaketime libpq-dev libssl-dev pkg-config
+        curl libfaketime libpq-dev libssl-dev pkg-config
     npm ci --prefix tests --ignore-scripts --no-audit --no-fund
     scripts/fetch-promtool
 
@@ -41,6 +42,8 @@ lint: formatting other-languages
         --no-default-features --features growth,instructions --ignore-rust-version -- -D warnings
     {{ clippy_of }} benches/peers/Cargo.toml -- -D warnings
     cargo deny --locked check --hide-inclusion-graph bans licenses sources
+    # cargo-deny has checked that the root takes all crates from crates.io.
+    ! grep '^source = ' {tests/libraries,benches/peers}/Cargo.lock | grep -v 'registry+https://github.com/rust-lang/crates.io-index'
 
 # Runs the tests on every store, with other libraries, and beside the previous release. The profile `ci` omits the slowest.
 test profile="default":
@@ -54,7 +57,7 @@ test profile="default":
     scripts/build-previous-release
     {{ nextest }} --run-ignored only --filterset '{{ needs_programs }} | {{ needs_vectors }} | {{ needs_mounts }}'
 
-# Runs every check, as a release needs. `just release-check PART` runs one part.
+# Runs the checks of a release. `just release-check PART` runs one part.
 mod release-check '.ci/release-check.just'
 
 [private]

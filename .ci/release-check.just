@@ -1,6 +1,7 @@
 # The parts of `just release-check`. The GitHub workflow runs each as a job of its own.
 
 set shell := ["bash", "-euo", "pipefail", "-c"]
+set ignore-comments
 set working-directory := ".."
 
 export PATH := justfile_directory() / "target/tools/bin:" + env("PATH")
@@ -14,7 +15,7 @@ all: commands ignored thorough features package servers versions
 
 # Installs what the parts need on Debian, besides that of `just setup`.
 setup *apt_options:
-    {{ sudo }} apt-get install --no-install-recommends {{ apt_options }} chromium fonts-dejavu-core nginx-light curl g++
+    {{ sudo }} apt-get install --no-install-recommends {{ apt_options }} chromium fonts-dejavu-core nginx-light g++
     cargo install --quiet --locked --root target/tools cargo-hack@0.6.48
 
 # Runs the README's test command, `just lint` and `just test`.
@@ -28,16 +29,17 @@ ignored:
     node --test --test-reporter=spec tests/page/*.test.mjs
 
 # Runs the randomized tests for longer, the interleavings of threads, and the fuzzer.
-thorough $TOWER_IDEMPOTENCY_THOROUGH="1":
-    cargo test --quiet --locked --profile simulation --package tests --no-default-features --features long --test simulation
-    {{ nextest }} --profile thorough
+thorough:
+    TOWER_IDEMPOTENCY_THOROUGH=1 cargo test --quiet --locked --profile simulation --package tests \
+        --no-default-features --features long --test simulation
+    TOWER_IDEMPOTENCY_THOROUGH=1 {{ nextest }} --profile thorough
     cargo test --quiet --locked --manifest-path tests/libraries/Cargo.toml --test interleavings interleavings
     # cargo-fuzz needs nightly Rust. With `--target`, these flags do not apply to build scripts.
-    mkdir -p tests/fuzz/corpus/semantic
+    mkdir -p tests/fuzz/{artifacts,corpus}/semantic
     RUSTFLAGS=$(echo -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-{level=3,inline-8bit-counters,pc-table}) \
         cargo run --quiet --locked --manifest-path tests/fuzz/Cargo.toml --bin semantic --profile fuzz \
         --target "$(rustc --print host-tuple)" -- tests/fuzz/{corpus,seeds}/semantic \
-        -max_total_time=30 -max_len=4096 -timeout=30 -detect_leaks=0 -verbosity=0
+        -artifact_prefix=tests/fuzz/artifacts/semantic/ -max_total_time=30 -max_len=4096 -timeout=30 -detect_leaks=0 -verbosity=0
 
 # Lints sets of features, and runs the doctests and rustdoc with other features than `just test` and `just lint` do.
 features:
@@ -60,7 +62,7 @@ features:
     RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='--cfg docsrs -D warnings' \
         cargo doc --quiet --locked --no-deps --all-features --target-dir target/docsrs
 
-# Tests the package outside the checkout, and follows the tutorial with that package and with a git URL.
+# Tests the package of the last commit outside the checkout, and follows the tutorial with that package and with a git URL.
 package:
     #!/usr/bin/env bash
     set -euxo pipefail

@@ -47,12 +47,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Returns how often a randomized test repeats: `all` times in `just release-check`, and a tenth of that otherwise.
+/// Returns how often a randomized test repeats: `all` times in a thorough run, and a tenth of that otherwise.
 pub fn rounds(all: usize) -> usize {
     if is_thorough() { all } else { all.div_ceil(10) }
 }
 
-/// Whether `just release-check` asks for the long runs.
+/// Whether `TOWER_IDEMPOTENCY_THOROUGH` asks for the long runs.
 pub fn is_thorough() -> bool {
     env::var_os("TOWER_IDEMPOTENCY_THOROUGH").is_some()
 }

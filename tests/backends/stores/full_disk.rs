@@ -36,6 +36,7 @@ async fn a_full_disk_under_sqlite_fails_writes_and_when_there_is_room_again_the_
 }
 
 #[cfg(feature = "postgres")]
+#[ignore = "only root can mount a disk"]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_under_postgresql_fails_writes_and_when_there_is_room_again_the_store_goes_on() {
     let server = support::postgres::Server::own();
@@ -52,6 +53,7 @@ async fn a_full_disk_under_postgresql_fails_writes_and_when_there_is_room_again_
 }
 
 #[cfg(feature = "mysql")]
+#[ignore = "only root can mount a disk"]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_under_mariadb_fails_writes_and_when_there_is_room_again_the_store_goes_on() {
     use support::mysql::Server;
