@@ -1,52 +1,51 @@
-//! Decisions in the journal, which are saved only with the next step or receipt.
+//! The [decisions](../../../ARCHITECTURE.md#glossary) of this attempt, and when they are saved.
+//!
+//! A decision is saved just before something depends on it: with the next step's intent, or inside the next receipt. If
+//! it were saved later, a retry could repeat a charge at a new price. If it were saved earlier, it would cost a write,
+//! and bind retries to a stale value although nothing has happened.
+//!
+//! The business error of a transaction that was rolled back counts as a decision too.
 
-use super::{Journal, Origin, Saved, Work};
-use crate::store::steps::Flag;
+use super::{state::Saved, table::Table};
 
-impl Journal {
-    /// Notes that a decision is about to be made. Like a commit, an unfinished decision has had no side effect.
-    pub(super) fn prepare_decision(&mut self, index: usize) {
-        let step = &mut self.steps[index];
-        if (step.origin, step.work) == (Origin::ThisRun, Work::NotBegun) {
-            step.stored.flags.add(Flag::Receipt);
+#[derive(Debug, Default)]
+pub(super) struct Decisions {
+    /// The indices of this attempt's decisions in the table, in the order in which they were made.
+    indices: Vec<usize>,
+}
+
+impl Decisions {
+    /// Turns a step that has just finished into a tentative decision.
+    pub(super) fn add(&mut self, index: usize, steps: &mut Table) {
+        steps[index].mark_as_decision();
+        self.indices.push(index);
+    }
+
+    /// Makes the next write save all decisions so far, because something is about to depend on them.
+    pub(super) fn rely_on_all(&self, steps: &mut Table) {
+        for &index in &self.indices {
+            if steps[index].saved() == Saved::Tentative {
+                steps[index].set_saved(Saved::NotYet);
+            }
         }
     }
 
-    /// Finishes a decision, or a transaction that was rolled back with a business error.
-    pub(in crate::run) fn finish_decision(&mut self, name: &str, result: String) {
-        self.finish(name, Some(result));
-        let index = self.steps.add(name);
-        // A later attempt may omit a decision, as it may omit an item.
-        self.steps[index].stored.is_item = true;
-        self.steps[index].stored.flags.add(Flag::Decision);
-        self.steps[index].saved = Saved::Tentative;
-        self.calls.decided.push(index);
+    pub(super) fn is_empty(&self) -> bool {
+        self.indices.is_empty()
     }
 
-    /// Makes the next write save the decisions so far, because something is about to depend on them.
-    pub(in crate::run) fn rely_on_decisions(&mut self) {
-        for index in Vec::from_iter(self.tentative_decisions()) {
-            self.steps[index].saved = Saved::NotYet;
-        }
+    /// Returns the indices of the decisions that neither the record's step list nor a receipt has yet.
+    pub(super) fn unsaved(&self, steps: &Table) -> impl Iterator<Item = usize> {
+        self.indices.iter().copied().filter(|&index| steps[index].saved().is_pending())
     }
 
-    /// Returns whether a decision or a business error of this attempt is unsaved, so the next attempt would evaluate it
-    /// again.
-    pub(in crate::run) fn has_unsaved_choice(&self) -> bool {
-        self.unsaved_decisions().next().is_some()
+    /// Returns whether something depends on a decision that is not saved yet.
+    pub(super) fn needs_write(&self, steps: &Table) -> bool {
+        self.indices.iter().any(|&index| steps[index].saved() == Saved::NotYet)
     }
 
-    pub(super) fn tentative_decisions(&self) -> impl Iterator<Item = usize> {
-        self.unsaved_decisions().filter(|index| self.steps[*index].saved == Saved::Tentative)
-    }
-
-    /// Returns whether this attempt has made a decision, which another run of the key may have made differently.
-    pub(in crate::run) fn has_decided(&self) -> bool {
-        !self.calls.decided.is_empty()
-    }
-
-    /// Returns the positions of the decisions that neither the record nor a receipt has yet.
-    pub(super) fn unsaved_decisions(&self) -> impl Iterator<Item = usize> {
-        self.calls.decided.iter().copied().filter(|index| self.steps[*index].saved.is_pending())
+    /// Returns the number of decisions that nothing depends on yet, and whose results no write contains.
+    pub(super) fn tentative_count(&self, steps: &Table) -> usize {
+        self.indices.iter().filter(|&&index| steps[index].saved() == Saved::Tentative).count()
     }
 }

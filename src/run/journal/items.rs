@@ -1,70 +1,89 @@
-//! The rules for loop items, which are independent of each other.
+//! The rules for the [items](../../../ARCHITECTURE.md#glossary) of a loop.
 //!
-//! The calls inside one item do depend on each other, as a handler's calls do.
-
-use std::iter::once;
+//! Items are independent of each other, so a failure in one item does not hold up the next. The calls inside one item
+//! do depend on each other, as a handler's calls do. Otherwise one attempt could refund an order line that the next
+//! attempt books. The other rules use these functions to tell the two cases apart.
 
 use super::{
-    Called, Journal,
-    state::{Commit, Step, Visit},
+    call::Called,
+    state::{Commit, Visit},
+    step::Step,
+    table::Table,
+    view::View,
 };
-use crate::{run::rules::mode::Mode, store::steps::Flag};
+use crate::store::steps::Flag;
 
-impl Journal {
-    /// Returns the first of these steps that does not belong to a different item than this call.
-    pub(super) fn first_outside_other_items(
-        &self,
-        call: &Called<'_>,
-        steps: impl Iterator<Item = usize>,
-    ) -> Option<usize> {
-        let mut steps = steps.peekable();
-        if steps.peek().is_none() || !call.is_item {
-            return steps.next();
-        }
-        let parent = self.steps.iter().rposition(|step| step.name_hash() == call.within);
-        let around_call = Vec::from_iter(parent.into_iter().flat_map(|parent| self.turns_around(parent)));
-        steps.find(|step| {
-            let around_step = Vec::from_iter(self.turns_around(*step));
-            let has_own_item = |own: &[usize], other: &[usize]| own.iter().any(|item| !other.contains(item));
-            !(has_own_item(&around_step, &around_call) && (call.is_turn || has_own_item(&around_call, &around_step)))
-        })
+/// Returns the first of the `candidates` that `call` may depend on, because the two are not in different items.
+pub(super) fn first_related_to(
+    steps: &Table,
+    call: &Called<'_>,
+    candidates: impl Iterator<Item = usize>,
+) -> Option<usize> {
+    // There is usually no candidate, and then the search for the enclosing step can be avoided.
+    let mut candidates = candidates.peekable();
+    if candidates.peek().is_none() || !call.is_item {
+        return candidates.next();
     }
 
-    /// Returns whether this call follows a failed transaction that may have committed. Transactions in other items do
-    /// not count.
-    pub(in crate::run) fn follows_commit_in_doubt(&self, call: &Called<'_>) -> bool {
-        let is_in_doubt = |step: &Step| step.commit == Commit::InDoubt && step.stored.name != call.name;
-        let in_doubt = self.calls.open.iter().copied().filter(|at| is_in_doubt(&self.steps[*at]));
-        !call.is_turn && self.first_outside_other_items(call, in_doubt).is_some()
+    // The call's own step may not be in the table yet, so its iterations are found through the enclosing step.
+    let enclosing = steps.iter().rposition(|step| step.name_hash() == call.within);
+    let around_call: Vec<usize> = match enclosing {
+        Some(enclosing) => iterations_around(steps, enclosing).collect(),
+        None => Vec::new(),
+    };
+
+    candidates.find(|&candidate| {
+        let around_candidate: Vec<usize> = iterations_around(steps, candidate).collect();
+        let candidate_has_own_item = around_candidate.iter().any(|item| !around_call.contains(item));
+        let call_has_own_item = call.is_turn || around_call.iter().any(|item| !around_candidate.contains(item));
+        let are_in_different_items = candidate_has_own_item && call_has_own_item;
+        !are_in_different_items
+    })
+}
+
+/// Returns whether `call` follows a failed transaction that may have committed. Transactions in other items do not
+/// count.
+pub(super) fn follows_commit_in_doubt(view: &View<'_>, call: &Called<'_>) -> bool {
+    if call.is_turn {
+        return false;
     }
 
-    /// Returns whether this transaction may commit although its item may have been refunded. Plain mode allows that,
-    /// because an optional commit and the step after it look the same.
-    pub(in crate::run) fn overtakes_reaction(&self, name: &str) -> bool {
-        self.mode != Mode::Resumable && self.steps.position(name).and_then(|own| self.reaction_in_item(own)).is_some()
+    let in_doubt = view.calls.without_result().filter(|&index| {
+        let step = &view.steps[index];
+        step.commit() == Commit::InDoubt && step.name() != call.name
+    });
+    first_related_to(view.steps, call, in_doubt).is_some()
+}
+
+/// Returns the first step that an earlier attempt started after this commit in the same item, and that this attempt has
+/// not replayed. That step may have been a reaction to the commit's failure, such as a refund.
+pub(super) fn reaction_in_same_item(steps: &Table, commit: usize) -> Option<usize> {
+    let item = iterations_around(steps, commit).next()?;
+    if item == commit {
+        return None;
     }
 
-    /// Returns the first step with which an earlier attempt continued inside this transaction's item, and which this
-    /// attempt has not replayed.
-    pub(super) fn reaction_in_item(&self, own: usize) -> Option<usize> {
-        let item = self.turns_around(own).next().filter(|item| *item != own)?;
-        let mut later = (own + 1..self.steps.len()).filter(|at| self.steps[*at].visit == Visit::Unseen);
-        later.find(|at| self.steps[*at].may_have_taken_effect() && self.enclosing(*at).any(|outer| outer == item))
-    }
+    (commit + 1..steps.len()).find(|&later| {
+        let step = &steps[later];
+        step.visit() == Visit::Unseen && step.may_have_taken_effect() && steps.is_inside(later, item)
+    })
+}
 
-    /// Returns whether this step has failed, and an item around it has seen that and still finished.
-    pub(super) fn is_ignored_by_item(&self, index: usize) -> bool {
-        let stored = &self.steps[index].stored;
-        let has_run_to_end = |at: usize| {
-            let outer = &self.steps[at].stored;
-            // A decision is stored as an item too, and an item that an operator has settled has seen nothing.
-            outer.is_item && outer.is_finished() && !outer.flags.has(Flag::Decision) && !outer.flags.has(Flag::Settled)
-        };
-        !stored.is_finished() && !stored.flags.has(Flag::LeftOut) && self.enclosing(index).any(has_run_to_end)
+/// Returns whether this step has failed, and an item around it has seen that failure and still finished.
+pub(super) fn is_ignored_by_its_item(steps: &Table, index: usize) -> bool {
+    let step = &steps[index];
+    if step.is_finished() || step.has_flag(Flag::LeftOut) {
+        return false;
     }
+    steps.enclosing(index).any(|outer| is_item_that_ran_to_its_end(&steps[outer]))
+}
 
-    /// Returns the positions of the loop iterations among this step and its enclosing steps.
-    fn turns_around(&self, index: usize) -> impl Iterator<Item = usize> {
-        once(index).chain(self.enclosing(index)).filter(|at| self.steps[*at].is_turn)
-    }
+fn is_item_that_ran_to_its_end(step: &Step) -> bool {
+    // A decision is stored as an item too, and an item that an operator has settled has seen no failure.
+    step.is_item() && step.is_finished() && !step.has_flag(Flag::Decision) && !step.has_flag(Flag::Settled)
+}
+
+/// Returns the indices of the loop iterations among a step and its enclosing steps, from the inside out.
+fn iterations_around(steps: &Table, index: usize) -> impl Iterator<Item = usize> {
+    steps.step_and_enclosing(index).filter(|&outer| steps[outer].is_iteration())
 }

@@ -1,18 +1,21 @@
-//! Tracks the last attempt that may have called each step, to detect outdated operator lookups.
+//! Tracks the last attempt that may have called each step, to detect outdated lookups by an operator.
 //!
-//! An unfinished step is repeated without a write, so by default every takeover counts as a call of every step. An
-//! owner that knows which steps it did not call says so in its final write, in the header `steps-called`:
+//! Before operators [settle](../../../ARCHITECTURE.md#glossary) or retract a step, they look up at the gateway what it
+//! did. That finding is outdated if an attempt has called the step since. So `admin` checks each command's [`LookedUp`]
+//! against the record's [`LastCalls`].
+//!
+//! An unfinished step is repeated without a write, so by default every takeover counts as a call of every step. A run
+//! that knows which steps it did not call says so in its final write, in the header `steps-called`:
 //!
 //! ```text
 //! holder series attempt [hash:attempt]... [=hash:attempt]...
 //! ```
 //!
-//! An entry with `=` names the lookup from which a step's settled result came.
-//!
-//! The header is valid only while the record has the fencing token that `holder` identifies. A crash, or a version of
-//! this crate that does not know the header, therefore makes all earlier lookups outdated.
+//! These words are the fields of [`LastCalls`], in order. The header is valid only while the record has the fencing
+//! token that `holder` identifies. A crash, or a version of this crate that does not know the header, therefore makes
+//! all earlier lookups outdated.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{cmp::Ordering, collections::BTreeMap, fmt, str::FromStr};
 
 use http::{HeaderName, StatusCode};
 use sha2::{Digest as _, Sha256};
@@ -21,24 +24,34 @@ use crate::{
     fingerprint::{Digest, json},
     response::{Encoder, StoredResponse},
     store::{
-        Phase, Record, State, StoredStep, Summary, Token,
+        Phase, Record, State, Summary, Token,
         steps::{Flag, name_hash},
     },
 };
 
 static CALLED: HeaderName = HeaderName::from_static("steps-called");
 
-/// The last calls of a record, as one of its owners has left it.
+/// The number of hexadecimal digits in a [token's tag](token_tag), and so in a series.
+const TAG_DIGITS: usize = 8;
+
+/// The [`LookedUp::attempt`] of a record that was in flight. Real attempts count from 1.
+const IN_FLIGHT: u32 = 0;
+
+/// The last attempts that may have called the steps of a record, as one of the record's owners has left them.
 #[derive(Debug, Clone)]
 pub(in crate::run) struct LastCalls {
+    /// The tag of that owner's fencing token.
     holder: u32,
     /// Identifies the chain of attempts that has passed this header on. A released key counts from 1 again, so an
     /// attempt number alone may refer to a different record.
     series: u32,
     /// The last attempt that may have had any side effect.
-    any: u32,
-    /// The steps whose last call is earlier than that, by the hashes of their names, and the entries with `=`.
-    earlier: BTreeMap<String, u32>,
+    last_attempt: u32,
+    /// Attempt numbers under two kinds of keys:
+    ///
+    /// * Under a step's name hash, the last attempt that called the step, if later attempts are known not to have.
+    /// * Under a step's [`lookup_key`], the attempt that an operator had looked up when they settled the step.
+    entries: BTreeMap<String, u32>,
 }
 
 /// The attempt that an operator has looked up. Its text form is the CLI's `attempt_id` field, or just the attempt
@@ -51,68 +64,97 @@ pub struct LookedUp {
 }
 
 impl LastCalls {
-    /// Assumes that the attempt with this token has called every step.
+    /// Assumes that the attempt with this fencing token has called every step.
     pub(in crate::run) fn assumed(token: Token, attempt: u32) -> Self {
-        Self { holder: tag(token), series: tag(token), any: attempt, earlier: BTreeMap::new() }
+        let tag = token_tag(token);
+        Self { holder: tag, series: tag, last_attempt: attempt, entries: BTreeMap::new() }
     }
 
+    /// Returns what the record's header says. Without a valid header, its latest attempt has called every step.
     pub(in crate::run) fn of(record: &Record) -> Self {
         let mut calls = Self::assumed(record.token, record.attempt);
         calls.read(record.steps.as_ref());
         calls
     }
 
-    /// Replaces the assumption with the header that the same owner has written, if there is one.
+    /// Replaces the assumption with the header of this step list, if the same owner has written one.
     pub(in crate::run) fn read(&mut self, steps: Option<&StoredResponse>) {
-        let written = steps.filter(|steps| !steps.is_sealed()).and_then(|steps| {
-            let (response, _) = steps.decode();
-            Self::parse(response.headers().get(&CALLED)?.to_str().ok()?)
-        });
-        if let Some(written) = written.filter(|written| written.holder == self.holder && written.any <= self.any) {
+        let Some(written) = steps.and_then(Self::from_step_list) else { return };
+        if written.holder == self.holder && written.last_attempt <= self.last_attempt {
             *self = written;
         }
     }
 
-    fn parse(text: &str) -> Option<Self> {
-        let mut words = text.split(' ');
-        let mut hex = || u32::from_str_radix(words.next()?, 16).ok();
-        let holder = hex()?;
-        let series = hex()?;
-        let any = words.next()?.parse().ok()?;
-        let step = |word: &str| word.split_once(':').and_then(|(hash, at)| Some((hash.to_owned(), at.parse().ok()?)));
-        Some(Self { holder, series, any, earlier: words.map(step).collect::<Option<_>>()? })
+    fn from_step_list(steps: &StoredResponse) -> Option<Self> {
+        if steps.is_sealed() {
+            return None;
+        }
+        let (response, _trailers) = steps.decode();
+        let header = response.headers().get(&CALLED)?;
+        Self::parse(header.to_str().ok()?)
     }
 
-    fn of_step(&self, name: &str) -> u32 {
-        self.earlier.get(&name_hash(name)).copied().unwrap_or(self.any)
+    fn parse(header: &str) -> Option<Self> {
+        let mut words = header.split(' ');
+        let holder = parse_tag(words.next()?)?;
+        let series = parse_tag(words.next()?)?;
+        let last_attempt = words.next()?.parse().ok()?;
+
+        let mut entries = BTreeMap::new();
+        for word in words {
+            let (key, attempt) = word.split_once(':')?;
+            entries.insert(key.to_owned(), attempt.parse().ok()?);
+        }
+        Some(Self { holder, series, last_attempt, entries })
+    }
+
+    /// Returns the last attempt that may have called the step with this name.
+    fn last_call_of(&self, name: &str) -> u32 {
+        self.entries.get(&name_hash(name)).copied().unwrap_or(self.last_attempt)
+    }
+
+    /// Returns the attempt that an operator had looked up when they settled the step with this name.
+    fn lookup_of(&self, name: &str) -> Option<u32> {
+        self.entries.get(&lookup_key(name)).copied()
     }
 
     /// Notes that an operator has settled this step after looking up `attempt`.
     pub(in crate::run) fn note_lookup(&mut self, name: &str, attempt: u32) {
-        let newest = self.earlier.entry(lookup_entry(name)).or_default();
+        let newest = self.entries.entry(lookup_key(name)).or_default();
         *newest = attempt.max(*newest);
     }
 
-    /// Adds an attempt that may have had side effects, but has not called these steps.
-    pub(in crate::run) fn and<'a>(&self, attempt: u32, uncalled: impl Iterator<Item = &'a str>) -> Self {
-        let mut earlier = BTreeMap::new();
+    /// Returns the last calls after one more attempt, which may have had any side effect except in the `uncalled`
+    /// steps.
+    pub(super) fn with_attempt<'a>(&self, attempt: u32, uncalled: impl Iterator<Item = &'a str>) -> Self {
+        let mut entries = BTreeMap::new();
         for name in uncalled {
-            earlier.insert(name_hash(name), self.of_step(name));
-            earlier.extend(self.earlier.get_key_value(&lookup_entry(name)).map(|(entry, at)| (entry.clone(), *at)));
+            entries.insert(name_hash(name), self.last_call_of(name));
+            if let Some(looked_up) = self.lookup_of(name) {
+                entries.insert(lookup_key(name), looked_up);
+            }
         }
-        Self { any: attempt, earlier, ..*self }
+        Self { last_attempt: attempt, entries, ..*self }
     }
 
-    /// Adds the header to the final step list of the owner with this token and attempt, unless it would add no
-    /// information.
+    /// Adds the header to the final step list of the owner with this fencing token and attempt.
+    ///
+    /// Returns the list unchanged if it is encrypted, or if the header would only say what a reader assumes anyway.
     pub(in crate::run) fn write(&self, steps: StoredResponse, token: Token, attempt: u32) -> StoredResponse {
-        if self.any == attempt && self.earlier.is_empty() || steps.is_sealed() {
+        let equals_assumption = self.last_attempt == attempt && self.entries.is_empty();
+        if equals_assumption || steps.is_sealed() {
             return steps;
         }
-        let mut words = vec![format!("{:08x} {:08x} {}", tag(token), self.series, self.any)];
-        words.extend(self.earlier.iter().map(|(hash, attempt)| format!("{hash}:{attempt}")));
-        let (mut head, body) = steps.decode().0.into_parts();
-        head.headers.insert(&CALLED, words.join(" ").try_into().expect("it was a header, or has only digits"));
+
+        let holder = token_tag(token);
+        let mut words = vec![format!("{holder:08x} {:08x} {}", self.series, self.last_attempt)];
+        words.extend(self.entries.iter().map(|(key, attempt)| format!("{key}:{attempt}")));
+        let header = words.join(" ").try_into().expect("it was a header, or has only digits");
+
+        let (response, _trailers) = steps.decode();
+        let (mut head, body) = response.into_parts();
+        head.headers.insert(&CALLED, header);
+
         let mut encoder = Encoder::new(StatusCode::OK, &head.headers, |_| true, body.len());
         encoder.push(&body);
         encoder.finish(None, |_| true)
@@ -124,8 +166,11 @@ impl LookedUp {
     /// attempt 0, which `check` rejects.
     #[must_use]
     pub fn of(record: &Record) -> Self {
-        let attempt = if let State::InFlight { .. } = record.state { 0 } else { record.attempt };
-        Self { attempt, series: Some(series(record)) }
+        let attempt = match record.state {
+            State::InFlight { .. } => IN_FLIGHT,
+            State::Abandoned { .. } | State::Completed(_) => record.attempt,
+        };
+        Self { attempt, series: Some(series_of(record)) }
     }
 
     /// Returns a listed record's attempt without a lookup, or `None` if it is in flight. Any takeover outdates it.
@@ -133,8 +178,8 @@ impl LookedUp {
     pub fn listed(summary: &Summary) -> Option<Self> {
         let series = match summary.phase {
             Phase::InFlight { .. } => return None,
-            Phase::Abandoned { .. } => tag(summary.token?),
-            Phase::Completed { .. } => !tag(summary.token?),
+            Phase::Abandoned { .. } => token_tag(summary.token?),
+            Phase::Completed { .. } => completed_series(summary.token?),
         };
         Some(Self { attempt: summary.attempt, series: Some(series) })
     }
@@ -152,32 +197,57 @@ impl LookedUp {
     /// Returns a message that explains why the lookup is outdated.
     pub fn check(self, record: &Record, step: Option<&str>, is_retraction: bool) -> Result<(), String> {
         if let State::Completed(response) = &record.state {
-            let why = || outdated(&format!("it did not show this response of the key, {}", response.status()));
-            return if self == Self::of(record) { Ok(()) } else { Err(why()) };
+            if self == Self::of(record) {
+                return Ok(());
+            }
+            return Err(outdated(&format!("it did not show this response of the key, {}", response.status())));
         }
+        if self.attempt == IN_FLIGHT {
+            return Err(outdated("the key was not abandoned at that time"));
+        }
+
+        self.check_no_later_call(record, step)?;
+        self.check_same_record(record)?;
+
+        // Otherwise rerunning an old script would undo a correction, and the step's side effect would happen twice.
+        if let Some(name) = step
+            && is_retraction
+            && self.attempt < record.attempt
+            && is_settled(record, name)
+        {
+            return Err(outdated(&format!("the step {name:?} has been settled, perhaps after a later lookup")));
+        }
+        Ok(())
+    }
+
+    /// Checks that no attempt since the lookup may have called this step, or else have had any side effect.
+    fn check_no_later_call(self, record: &Record, step: Option<&str>) -> Result<(), String> {
         let calls = LastCalls::of(record);
-        let attempt = self.attempt;
-        let last = step.map_or(calls.any, |name| calls.of_step(name));
-        let is_settled = |stored: &StoredStep| Some(stored.name()) == step && stored.flags.has(Flag::Settled);
-        let has_result = || record.decode_steps().is_ok_and(|steps| steps.iter().any(is_settled));
-        // A listing that could not read the steps has identified the attempt by its token.
-        let is_foreign = |own| own != series(record) && own != tag(record.token);
+        let last = step.map_or(calls.last_attempt, |name| calls.last_call_of(name));
+        if last <= self.attempt {
+            return Ok(());
+        }
+
         let why = match step {
-            _ if attempt == 0 => "the key was not abandoned at that time".to_owned(),
-            Some(name) if last > attempt => format!("attempt {last} may have called the step {name:?} since"),
-            None if last > attempt => format!("attempt {last} may have had a side effect since"),
-            _ if attempt > record.attempt || self.series.is_some_and(is_foreign) => {
-                format!(
-                    "this record has had no such attempt {attempt}, so the key may have been released and run again"
-                )
-            }
-            // Otherwise rerunning an old script would undo a correction, and the step's side effect would happen twice.
-            Some(name) if is_retraction && attempt < record.attempt && has_result() => {
-                format!("the step {name:?} has been settled, perhaps after a later lookup")
-            }
-            _ => return Ok(()),
+            Some(name) => format!("attempt {last} may have called the step {name:?} since"),
+            None => format!("attempt {last} may have had a side effect since"),
         };
         Err(outdated(&why))
+    }
+
+    /// Checks that the lookup concerned this record, and not an earlier record of the same key.
+    fn check_same_record(self, record: &Record) -> Result<(), String> {
+        // A listing that could not read the steps has identified the attempt by its fencing token.
+        let is_other_series =
+            self.series.is_some_and(|series| series != series_of(record) && series != token_tag(record.token));
+
+        let attempt = self.attempt;
+        if attempt > record.attempt || is_other_series {
+            return Err(outdated(&format!(
+                "this record has had no such attempt {attempt}, so the key may have been released and run again"
+            )));
+        }
+        Ok(())
     }
 
     /// Checks that a result does not undo a correction. `may_correct` allows a second result from the same lookup.
@@ -194,33 +264,58 @@ impl LookedUp {
         result: &str,
         may_correct: bool,
     ) -> Result<Option<String>, String> {
-        let steps = record.decode_steps().unwrap_or_default();
         // Each command counts as an attempt, so a lookup of the latest attempt has shown every finding.
-        let step = steps.iter().find(|step| step.name() == name && self.attempt < record.attempt);
-        let Some(step) = step else { return Ok(None) };
-        let Some(settled) = step.result().filter(|_| step.flags.has(Flag::Settled)) else {
+        if self.attempt >= record.attempt {
+            return Ok(None);
+        }
+        let steps = record.decode_steps().unwrap_or_default();
+        let Some(step) = steps.iter().find(|step| step.name() == name) else { return Ok(None) };
+
+        let settled_result = if step.flags.has(Flag::Settled) { step.result() } else { None };
+        let Some(settled_result) = settled_result else {
             // A retraction is no reason to reject a result, because the side effect could then happen twice.
             let is_retracted = step.flags.has(Flag::Retracted) && !step.may_have_taken_effect();
             return Ok(is_retracted.then(|| format!("this result replaces the retraction of the step {name:?}")));
         };
-        // The flag means that a recovery has found the settled result to have the wrong type.
-        if result_hash(settled) == result_hash(result) || step.flags.has(Flag::Rejected) {
+
+        // A recovery sets this flag if it finds that the settled result has the wrong type.
+        let is_known_to_be_wrong = step.flags.has(Flag::Rejected);
+        if is_known_to_be_wrong || result_hash(settled_result) == result_hash(result) {
             return Ok(None);
         }
+
         // A retry sets no flag. If one has run and the result is still unread, its type is probably wrong.
         let may_correct = may_correct || !record.is_resumed();
-        let source = LastCalls::of(record).earlier.get(&lookup_entry(name)).copied().unwrap_or(self.attempt);
-        if self.attempt < source || self.attempt == source && !may_correct {
+        let earlier_lookup = LastCalls::of(record).lookup_of(name).unwrap_or(self.attempt);
+        let may_replace = match self.attempt.cmp(&earlier_lookup) {
+            Ordering::Less => false,
+            Ordering::Equal => may_correct,
+            Ordering::Greater => true,
+        };
+        if !may_replace {
             return Err(outdated(&format!("the step {name:?} has been settled with a different result since")));
         }
         Ok(Some(format!("this result replaces a different result of the step {name:?}")))
+    }
+
+    /// Parses an attempt ID such as `1-5f0c2a9e`, or an attempt number alone.
+    fn parse(text: &str) -> Option<Self> {
+        let (attempt, series) = match text.split_once('-') {
+            Some((attempt, series)) if series.len() == TAG_DIGITS => (attempt, Some(parse_tag(series)?)),
+            _ => (text, None),
+        };
+        let attempt = attempt.parse().ok()?;
+        (attempt != IN_FLIGHT).then_some(Self { attempt, series })
     }
 }
 
 impl fmt::Display for LookedUp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.attempt)?;
-        self.series.map_or(Ok(()), |series| write!(f, "-{series:08x}"))
+        if let Some(series) = self.series {
+            write!(f, "-{series:08x}")?;
+        }
+        Ok(())
     }
 }
 
@@ -228,42 +323,60 @@ impl FromStr for LookedUp {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let parse = || {
-            let (attempt, series) = match text.split_once('-') {
-                Some((attempt, hex)) if hex.len() == 8 => (attempt, Some(u32::from_str_radix(hex, 16).ok()?)),
-                _ => (text, None),
-            };
-            Some(Self { attempt: attempt.parse().ok().filter(|attempt| *attempt > 0)?, series })
-        };
-        parse().ok_or("must be the attempt ID that `list` or `show` has printed, such as 1-5f0c2a9e")
+        Self::parse(text).ok_or("must be the attempt ID that `list` or `show` has printed, such as 1-5f0c2a9e")
     }
 }
 
 /// Returns the same hash for all spellings of a step's JSON result.
 #[must_use]
 pub fn result_hash(result: &str) -> [u8; 32] {
-    Sha256::digest(json::exact(result.as_bytes()).as_deref().unwrap_or(result.as_bytes())).into()
+    let canonical = json::exact(result.as_bytes());
+    let bytes = canonical.as_deref().unwrap_or(result.as_bytes());
+    Sha256::digest(bytes).into()
 }
 
-fn lookup_entry(name: &str) -> String {
+/// Returns whether an operator has settled the step with this name, and no attempt has read that result yet.
+fn is_settled(record: &Record, name: &str) -> bool {
+    let Ok(steps) = record.decode_steps() else { return false };
+    steps.iter().any(|step| step.name() == name && step.flags.has(Flag::Settled))
+}
+
+/// Returns the key of the header's entry that names the lookup from which a step's settled result came.
+fn lookup_key(name: &str) -> String {
     format!("={}", name_hash(name))
 }
 
 /// Returns a record's series, which does not depend on its attempt number.
-fn series(record: &Record) -> u32 {
-    // A slow run can complete its abandoned record with the same token, and that must outdate a lookup too.
+fn series_of(record: &Record) -> u32 {
     if let State::Completed(_) = record.state {
-        return !tag(record.token);
+        return completed_series(record.token);
     }
+
+    // With the highest possible attempt, `read` accepts a header with any attempt number.
     let mut calls = LastCalls::assumed(record.token, u32::MAX);
     calls.read(record.steps.as_ref());
     calls.series
 }
 
-fn outdated(why: &str) -> String {
-    format!("the lookup is outdated, because {why}; list the key and look it up again")
+/// Returns the series of a completed record.
+///
+/// A slow run can complete its abandoned record with the same fencing token. That must outdate a lookup too, so the
+/// bits of the tag are inverted.
+fn completed_series(token: Token) -> u32 {
+    !token_tag(token)
 }
 
-fn tag(token: Token) -> u32 {
-    u32::from_str_radix(&Digest::of(token.as_uuid().as_bytes()).digits(8), 16).expect("it has eight digits")
+/// Returns a short hash that identifies a fencing token.
+fn token_tag(token: Token) -> u32 {
+    let digits = Digest::of(token.as_uuid().as_bytes()).digits(TAG_DIGITS);
+    parse_tag(&digits).expect("it has eight digits")
+}
+
+fn parse_tag(digits: &str) -> Option<u32> {
+    u32::from_str_radix(digits, 16).ok()
+}
+
+/// Returns the message that rejects an outdated lookup.
+fn outdated(why: &str) -> String {
+    format!("the lookup is outdated, because {why}; list the key and look it up again")
 }

@@ -1,14 +1,21 @@
-//! The journal's steps, their indexes, and a cache of their encoded list.
+//! The journal's [steps](../../../ARCHITECTURE.md#glossary) in the order in which they began.
 //!
-//! Each write of a run contains all its steps. To avoid encoding them repeatedly in a long loop, the table tracks the
-//! first step that was borrowed mutably, and encodes only from there.
+//! Steps are never removed, so the rest of the journal refers to a step by its index in the [`Table`].
+//!
+//! Each write of a run contains all its steps. To avoid encoding them repeatedly in a long loop, the table caches the
+//! encoded list, and encodes again only from the first step that was borrowed mutably.
 
 use std::{
     collections::{BTreeSet, HashMap},
-    ops::{Deref, Index, IndexMut},
+    iter::successors,
+    ops::{Index, IndexMut, Range},
+    slice,
 };
 
-use super::state::{Origin, Saved, Sent, Step};
+use super::{
+    state::{Origin, Saved, Visit},
+    step::Step,
+};
 use crate::store::{
     StoredStep,
     steps::{Flag, List},
@@ -16,91 +23,219 @@ use crate::store::{
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    /// In the order in which they began.
     steps: Vec<Step>,
-    positions: HashMap<String, usize>,
-    /// The positions of other runs' steps that are not items.
-    pub(super) expected: BTreeSet<usize>,
-    /// The positions of the steps whose current state is in neither the record's step list nor a receipt.
-    pub(super) unnamed: BTreeSet<usize>,
-    pub(super) finished: usize,
+    indices_by_name: HashMap<String, usize>,
+    /// The steps of other runs that are not items, and that this attempt is therefore expected to replay.
+    expected: BTreeSet<usize>,
+    /// The steps whose intent is in neither the record's step list nor a receipt.
+    unrecorded: BTreeSet<usize>,
+    finished_count: usize,
+    /// The highest number in the order of finishing.
     highest_order: Option<usize>,
     /// The size of all results in bytes.
-    pub(super) size: usize,
-    list: List,
-    /// For each step that has not changed since the list was encoded, whether it is in the list.
-    listed: Vec<bool>,
+    results_size: usize,
+    cached_list: List,
+    /// For each step up to the first that may have changed since `cached_list` was encoded, whether it is in that list.
+    is_in_cached_list: Vec<bool>,
 }
 
+/// Finding and adding steps.
 impl Table {
-    pub(super) fn position(&self, name: &str) -> Option<usize> {
-        self.positions.get(name).copied()
+    pub(super) fn len(&self) -> usize {
+        self.steps.len()
     }
 
-    /// Returns the position of the step with this name, and adds it if it is new.
+    pub(super) fn indices(&self) -> Range<usize> {
+        0..self.steps.len()
+    }
+
+    pub(super) fn iter(&self) -> slice::Iter<'_, Step> {
+        self.steps.iter()
+    }
+
+    /// Returns all steps for changing them. The next write has to encode the whole list again.
+    pub(super) fn iter_mut(&mut self) -> slice::IterMut<'_, Step> {
+        self.is_in_cached_list.clear();
+        self.steps.iter_mut()
+    }
+
+    pub(super) fn index_of(&self, name: &str) -> Option<usize> {
+        self.indices_by_name.get(name).copied()
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Step> {
+        self.index_of(name).map(|index| &self.steps[index])
+    }
+
+    pub(super) fn get_mut(&mut self, name: &str) -> Option<&mut Step> {
+        let index = self.index_of(name)?;
+        Some(&mut self[index])
+    }
+
+    pub(super) fn get_or_add(&mut self, name: &str) -> &mut Step {
+        let index = self.add(name);
+        &mut self[index]
+    }
+
+    /// Adds a step with this name unless the table already has one, and returns its index.
     pub(super) fn add(&mut self, name: &str) -> usize {
-        self.position(name).unwrap_or_else(|| {
-            let index = self.steps.len();
-            self.steps.push(Step::new(name, Origin::ThisRun));
-            self.positions.insert(name.to_owned(), index);
-            self.unnamed.insert(index);
-            index
-        })
+        if let Some(index) = self.index_of(name) {
+            return index;
+        }
+
+        let index = self.steps.len();
+        self.steps.push(Step::new(name, Origin::ThisRun));
+        self.indices_by_name.insert(name.to_owned(), index);
+        self.unrecorded.insert(index);
+        index
+    }
+
+    /// Returns the indices of the steps that enclose a step, from the inside out.
+    pub(super) fn enclosing(&self, index: usize) -> impl Iterator<Item = usize> {
+        self.step_and_enclosing(index).skip(1)
+    }
+
+    /// Returns `index`, and then the indices of the steps that enclose that step, from the inside out.
+    pub(super) fn step_and_enclosing(&self, index: usize) -> impl Iterator<Item = usize> {
+        successors(Some(index), |&inner| self.steps[inner].find_enclosing(&self.steps[..inner]))
+    }
+
+    /// Returns whether the step `outer` encloses the step `inner`, directly or not.
+    pub(super) fn is_inside(&self, inner: usize, outer: usize) -> bool {
+        self.enclosing(inner).any(|index| index == outer)
+    }
+}
+
+/// The steps that this attempt is expected to replay.
+impl Table {
+    pub(super) fn expect_replay(&mut self, index: usize) {
+        self.expected.insert(index);
+    }
+
+    /// Returns the indices below `end` of the steps of other runs that are not items.
+    pub(super) fn expected_before(&self, end: usize) -> impl Iterator<Item = usize> {
+        self.expected.range(..end).copied()
+    }
+
+    /// Marks the steps that started and finished while the replayed step `outer` was running as [`Visit::Covered`].
+    pub(super) fn cover_steps_during(&mut self, outer: usize) {
+        let step = &self.steps[outer];
+        let Some(outer_order) = step.stored().order else { return };
+        // If the step failed first and finished later, the steps in between were not inside it.
+        if step.has_begun() || step.has_flag(Flag::Tolerated) || step.is_decision() {
+            return;
+        }
+
+        let started_later: Vec<usize> = self.expected.range(outer + 1..).copied().collect();
+        for index in started_later {
+            let step = &self.steps[index];
+            let has_finished_earlier = step.stored().order.is_some_and(|order| order <= outer_order);
+            if has_finished_earlier && !step.has_flag(Flag::LeftOut) {
+                self[index].mark_visited(Visit::Covered);
+            }
+        }
+    }
+}
+
+/// The steps whose intent the store does not have yet.
+impl Table {
+    /// Returns whether the table has this step, and neither the record's step list nor a receipt has its intent.
+    pub(super) fn is_unrecorded(&self, name: &str) -> bool {
+        self.index_of(name).is_some_and(|index| self.unrecorded.contains(&index))
+    }
+
+    pub(super) fn unrecorded_before(&self, end: usize) -> impl Iterator<Item = usize> {
+        self.unrecorded.range(..end).copied()
+    }
+
+    /// Notes that the store's version of a step is outdated, so its intent has to be recorded again.
+    pub(super) fn mark_unrecorded(&mut self, index: usize) {
+        self.unrecorded.insert(index);
+    }
+
+    pub(super) fn mark_recorded(&mut self, index: usize) {
+        self.unrecorded.remove(&index);
+    }
+
+    pub(super) fn mark_recorded_before(&mut self, end: usize) {
+        self.unrecorded = self.unrecorded.split_off(&end);
+    }
+}
+
+/// Results and their totals.
+impl Table {
+    pub(super) fn finished_count(&self) -> usize {
+        self.finished_count
+    }
+
+    /// Returns the size of all results in bytes.
+    pub(super) fn results_size(&self) -> usize {
+        self.results_size
     }
 
     /// Returns the next number in the order of finishing. A decision that was never saved leaves a gap in that order.
     pub(super) fn next_order(&self) -> usize {
-        self.highest_order.map_or(0, |highest| highest + 1).max(self.finished)
+        let after_highest = self.highest_order.map_or(0, |highest| highest + 1);
+        after_highest.max(self.finished_count)
     }
 
+    /// Finishes a step as number `order` in the order of finishing, or replaces its result.
     pub(super) fn set_result(&mut self, index: usize, order: usize, result: Option<String>) {
-        let stored = &self.steps[index].stored;
-        self.finished += usize::from(!stored.is_finished());
+        let step = &self.steps[index];
+        if !step.is_finished() {
+            self.finished_count += 1;
+        }
         self.highest_order = self.highest_order.max(Some(order));
-        self.size = self.size + result.as_ref().map_or(0, String::len) - stored.result().map_or(0, str::len);
-        let Step { stored, sent, .. } = &mut self[index];
-        stored.flags.take(Flag::Retracted);
-        stored.order = Some(order);
-        stored.result = result;
-        stored.begun_at = None;
-        *sent = Sent::Earlier;
+
+        let old_size = step.stored().result().map_or(0, str::len);
+        let new_size = result.as_ref().map_or(0, String::len);
+        self.results_size = self.results_size + new_size - old_size;
+
+        self[index].set_result(order, result);
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Step> {
-        self.listed.clear();
-        self.steps.iter_mut()
+    /// Drops the largest result that is not saved yet, and returns whether there was one. Its step stays finished.
+    pub(super) fn drop_largest_unsaved_result(&mut self) -> bool {
+        // The work is about to act on an unsaved decision, so later attempts need that result.
+        let largest = self
+            .iter_mut()
+            .filter(|step| step.saved() == Saved::NotYet && !step.is_decision())
+            .max_by_key(|step| step.stored().result().map(str::len));
+        let Some(result) = largest.and_then(Step::take_result) else { return false };
+
+        self.results_size -= result.len();
+        true
     }
 
-    /// Returns the list of the steps that `is_listed` accepts.
+    /// Returns the encoded list of the steps that `is_listed` accepts.
     pub(super) fn list(&mut self, is_listed: impl Fn(&Step) -> bool) -> &List {
-        let unchanged = self.steps.iter().zip(&self.listed).take_while(|(step, was)| is_listed(step) == **was).count();
-        self.listed.truncate(unchanged);
-        self.list.truncate(self.listed.iter().filter(|was| **was).count());
+        let cached = self.steps.iter().zip(&self.is_in_cached_list);
+        let unchanged = cached.take_while(|&(step, &was_listed)| is_listed(step) == was_listed).count();
+        self.is_in_cached_list.truncate(unchanged);
+        let reusable_entries = self.is_in_cached_list.iter().filter(|&&was_listed| was_listed).count();
+        self.cached_list.truncate(reusable_entries);
+
         for step in &self.steps[unchanged..] {
-            self.listed.push(is_listed(step));
-            match step.saved {
-                _ if !is_listed(step) => {}
-                Saved::Tentative => self.list.push(&undecided(&step.stored)),
-                _ => self.list.push(&step.stored),
+            let is_in_list = is_listed(step);
+            self.is_in_cached_list.push(is_in_list);
+            if !is_in_list {
+                continue;
+            }
+            if step.saved() == Saved::Tentative {
+                self.cached_list.push(&as_unfinished_decision(step.stored()));
+            } else {
+                self.cached_list.push(step.stored());
             }
         }
-        &self.list
+        &self.cached_list
     }
 }
 
-/// Returns a decision in its unfinished form, without its result.
-fn undecided(decision: &StoredStep) -> StoredStep {
-    let mut begun = StoredStep { within: decision.within.clone(), ..StoredStep::begun(&decision.name) };
-    begun.flags.add(Flag::Receipt);
-    begun
-}
-
-impl Deref for Table {
-    type Target = [Step];
-
-    fn deref(&self) -> &[Step] {
-        &self.steps
-    }
+/// Returns a decision without its result, as the step list shows it until something depends on it.
+fn as_unfinished_decision(decision: &StoredStep) -> StoredStep {
+    let mut unfinished = StoredStep { within: decision.within.clone(), ..StoredStep::begun(&decision.name) };
+    unfinished.flags.add(Flag::Receipt);
+    unfinished
 }
 
 impl Index<usize> for Table {
@@ -113,7 +248,8 @@ impl Index<usize> for Table {
 
 impl IndexMut<usize> for Table {
     fn index_mut(&mut self, index: usize) -> &mut Step {
-        self.listed.truncate(index);
+        // The caller may change the step, so the cached list is valid only up to it.
+        self.is_in_cached_list.truncate(index);
         &mut self.steps[index]
     }
 }
@@ -132,18 +268,20 @@ mod tests {
                 table.add(&format!("step \"{round}\""));
                 let step = &mut table[rng.usize(..=round)];
                 match rng.u8(..5) {
-                    0 => {
-                        step.stored.order = Some(round);
-                        step.stored.result = Some("[1,\n2]".to_owned());
+                    0 => step.set_result(round, Some("[1,\n2]".to_owned())),
+                    1 => step.add_flag(Flag::Tolerated),
+                    2 => step.set_saved(Saved::InReceipt),
+                    3 => {
+                        for step in table.iter_mut() {
+                            step.stored_mut().is_void ^= true;
+                        }
                     }
-                    1 => step.stored.flags.add(Flag::Tolerated),
-                    2 => step.saved = Saved::InReceipt,
-                    3 => table.iter_mut().for_each(|step| step.stored.is_void ^= true),
                     _ => {}
                 }
+
                 let lists_all = rng.bool();
-                let is_listed = |step: &Step| lists_all || step.saved != Saved::InReceipt;
-                let anew = encode(table.iter().filter(|step| is_listed(step)).map(|step| &step.stored), None);
+                let is_listed = |step: &Step| lists_all || step.saved() != Saved::InReceipt;
+                let anew = encode(table.iter().filter(|step| is_listed(step)).map(Step::stored), None);
                 assert_eq!(table.list(is_listed).encode(None, None), anew);
                 assert_eq!(decode(&anew).unwrap().len(), table.iter().filter(|step| is_listed(step)).count());
             }
