@@ -1,7 +1,11 @@
-//! The canonical form of a JSON document (RFC 8785). Stored fingerprints depend on it, so no byte of it may change.
+//! The canonical form of a JSON document (RFC 8785).
 //!
-//! Most of a document is canonical as it was sent. So the scanner only advances until it meets something that is not,
-//! and then copies all that it has passed at once.
+//! The fingerprinter hashes this form, so that a retry still matches if its client has changed whitespace, escapes or
+//! the order of members. Stored [fingerprints](../../ARCHITECTURE.md#glossary) depend on it, so no byte of it may
+//! change.
+//!
+//! Most of a document is already canonical as it was sent. So the [`Scanner`] only advances until it meets something
+//! that is not, and then copies all that it has passed at once.
 
 use std::ops::Range;
 
@@ -14,221 +18,284 @@ use strings::{Character, Name};
 /// The maximum nesting depth of arrays and objects.
 const MAX_DEPTH: usize = 128;
 
+/// The number of bytes that [`append_prefix`] copies at once. Most pieces of a document are shorter.
+const CHUNK_LEN: usize = 32;
+
 /// Returns the canonical form of a document, or `None` if it has none that is safe to compare.
 ///
-/// That is the case if the document is not valid JSON in UTF-8, has text after its value, repeats a member name in an
-/// object, contains a lone surrogate or a noncharacter (RFC 7493), has more than 128 levels, or contains a number that
-/// a double cannot represent exactly.
+/// A document has no canonical form if it:
+///
+/// * is not valid JSON in UTF-8, or has text after its value;
+/// * repeats a member name in an object;
+/// * contains a lone surrogate or a noncharacter (RFC 7493);
+/// * has more than [`MAX_DEPTH`] levels;
+/// * contains a number that a double cannot represent exactly.
 pub(crate) fn canonical(document: &[u8]) -> Option<Vec<u8>> {
-    Scanner::rewrite(document, Numbers::Doubles)
+    Scanner::rewrite(document, NumberFormat::Double)
 }
 
-/// Like [`canonical`], but writes each number as its exact decimal value, so it need not fit a double.
+/// Returns a canonical form in which each number has its exact decimal value, and so need not fit a double.
+///
+/// Everything else is written, or rejected, as by [`canonical`].
 pub(crate) fn exact(document: &[u8]) -> Option<Vec<u8>> {
-    Scanner::rewrite(document, Numbers::Exact)
+    Scanner::rewrite(document, NumberFormat::Exact)
 }
 
-/// How numbers are written.
 #[derive(Clone, Copy, PartialEq)]
-enum Numbers {
-    Doubles,
+enum NumberFormat {
+    /// The shortest text for the number's double, as RFC 8785 requires.
+    Double,
+    /// All significant digits, and a power of ten.
     Exact,
 }
 
-/// Reads `sent`, and writes the canonical form to `out`.
+/// A recursive-descent parser that reads `input`, and writes its canonical form to `output`.
 ///
-/// Each method that reads takes a position in `sent`. It returns the position after what it has read, or `None` if the
+/// Each `read_` method takes a position in `input`. It returns the position after what it has read, or `None` if the
 /// document has no canonical form.
 struct Scanner<'a> {
-    sent: &'a [u8],
-    numbers: Numbers,
-    out: Vec<u8>,
-    /// What was read from this position on is canonical, and not yet in `out`.
-    copied: usize,
-    /// The members of all open objects: the name of each, and where the whole member stands in `out`.
-    members: Vec<(Name<'a>, Range<usize>)>,
-    /// Holds the members of an object while they are sorted.
-    unsorted: Vec<u8>,
+    input: &'a [u8],
+    number_format: NumberFormat,
+    output: Vec<u8>,
+    /// The position in `input` from which all that was read is canonical, and is not in `output` yet.
+    pending_start: usize,
+    /// The members of all open objects, with those of the innermost object last.
+    members: Vec<Member<'a>>,
+    /// Holds the text of an object's members while they are written back in order.
+    sort_buffer: Vec<u8>,
+}
+
+/// A member of an object.
+struct Member<'a> {
+    name: Name<'a>,
+    /// Where the member's name, colon and value stand in the output.
+    span: Range<usize>,
+}
+
+/// The first byte after optional whitespace.
+struct Token {
+    byte: u8,
+    position: usize,
+}
+
+struct ScannedString {
+    /// The position after the closing quote.
+    end: usize,
+    /// Whether all bytes of the string are [plain](strings::skip_plain).
+    is_plain: bool,
 }
 
 impl<'a> Scanner<'a> {
-    fn rewrite(sent: &'a [u8], numbers: Numbers) -> Option<Vec<u8>> {
-        // The first test is several times as fast for a short document.
-        if !sent.is_ascii() {
-            str::from_utf8(sent).ok()?;
-        }
-        // Exact numbers are a little longer than they were sent.
-        let out = Vec::with_capacity(sent.len() + sent.len() / 8 + CHUNK);
-        let mut scanner = Self { sent, numbers, out, copied: 0, members: Vec::new(), unsorted: Vec::new() };
-        let end = scanner.value(0, 0)?;
-        scanner.leave_out(end..end);
-        sent[end..].iter().all(is_whitespace).then_some(scanner.out)
-    }
-
-    /// Reads a value that is nested in `depth` others.
-    #[inline(always)]
-    fn value(&mut self, at: usize, depth: usize) -> Option<usize> {
-        let (first, at) = self.token(at)?;
-        let word = |word: &[u8]| self.sent[at..].starts_with(word).then_some(at + word.len());
-        match first {
-            b'"' => self.string(at).map(|(end, _)| end),
-            b'{' if depth < MAX_DEPTH => self.object(at, depth + 1),
-            b'[' if depth < MAX_DEPTH => self.array(at, depth + 1),
-            b't' => word(b"true"),
-            b'f' => word(b"false"),
-            b'n' => word(b"null"),
-            _ => self.number(at),
-        }
-    }
-
-    fn array(&mut self, at: usize, depth: usize) -> Option<usize> {
-        self.items(at, b']', |scanner, at| scanner.value(at, depth))
-    }
-
-    fn object(&mut self, at: usize, depth: usize) -> Option<usize> {
-        let first = self.members.len();
-        let end = self.items(at, b'}', |scanner, at| scanner.member(at, depth))?;
-        if !is_sorted(&self.members[first..]) {
-            self.leave_out(end - 1..end);
-            self.sort_members(first)?;
-        }
-        self.members.truncate(first);
-        Some(end)
-    }
-
-    #[inline(always)]
-    fn member(&mut self, at: usize, depth: usize) -> Option<usize> {
-        let (b'"', at) = self.token(at)? else { return None };
-        let start = self.place(at);
-        let (after_name, is_plain) = self.string(at)?;
-        let quoted = &self.sent[at..after_name];
-        let name = if is_plain { Name::plain(quoted) } else { Name::decode(quoted)? };
-        let (b':', colon) = self.token(after_name)? else { return None };
-        let end = self.value(colon + 1, depth)?;
-        self.members.push((name, start..self.place(end)));
-        Some(end)
-    }
-
-    /// Sorts the members from `first` on, with which `out` ends, and closes their object. Returns `None` if a name is
-    /// repeated.
-    fn sort_members(&mut self, first: usize) -> Option<()> {
-        let members = &mut self.members[first..];
-        let start = members.first()?.1.start;
-        members.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
-        if !is_sorted(members) {
+    fn rewrite(input: &'a [u8], number_format: NumberFormat) -> Option<Vec<u8>> {
+        // For a short document, the test for ASCII is several times as fast as the test for UTF-8.
+        if !input.is_ascii() && str::from_utf8(input).is_err() {
             return None;
         }
-        self.unsorted.clear();
-        self.unsorted.extend_from_slice(&self.out[start..]);
-        self.out.truncate(start);
-        for (_, place) in members {
-            append(&mut self.out, &self.unsorted[place.start - start..], place.len());
-            self.out.push(b',');
+
+        // Exact numbers are a little longer than they were sent, and `append_prefix` needs room for a whole chunk.
+        let output = Vec::with_capacity(input.len() + input.len() / 8 + CHUNK_LEN);
+        let mut scanner =
+            Self { input, number_format, output, pending_start: 0, members: Vec::new(), sort_buffer: Vec::new() };
+
+        let end = scanner.read_value(0, 0)?;
+        scanner.flush_and_skip(end..end);
+        input[end..].iter().all(is_whitespace).then_some(scanner.output)
+    }
+
+    /// Reads a value that is nested in `depth` arrays and objects.
+    #[inline(always)]
+    fn read_value(&mut self, position: usize, depth: usize) -> Option<usize> {
+        let Token { byte, position } = self.next_token(position)?;
+        match byte {
+            b'"' => self.read_string(position).map(|string| string.end),
+            b'{' if depth < MAX_DEPTH => self.read_object(position, depth + 1),
+            b'[' if depth < MAX_DEPTH => self.read_array(position, depth + 1),
+            b't' => self.read_literal(position, b"true"),
+            b'f' => self.read_literal(position, b"false"),
+            b'n' => self.read_literal(position, b"null"),
+            // Any other byte, including a bracket that is nested too deeply, fails as a malformed number.
+            _ => self.read_number(position),
         }
-        *self.out.last_mut()? = b'}';
+    }
+
+    #[inline(always)]
+    fn read_literal(&self, position: usize, literal: &[u8]) -> Option<usize> {
+        self.input[position..].starts_with(literal).then_some(position + literal.len())
+    }
+
+    fn read_array(&mut self, position: usize, depth: usize) -> Option<usize> {
+        self.read_list(position, b']', |scanner, element| scanner.read_value(element, depth))
+    }
+
+    fn read_object(&mut self, position: usize, depth: usize) -> Option<usize> {
+        let first_member = self.members.len();
+        let end = self.read_list(position, b'}', |scanner, member| scanner.read_member(member, depth))?;
+
+        if !is_strictly_sorted(&self.members[first_member..]) {
+            // The members are sorted in the output, and `sort_members` writes the closing brace again.
+            let closing_brace = end - 1..end;
+            self.flush_and_skip(closing_brace);
+            self.sort_members(first_member)?;
+        }
+        self.members.truncate(first_member);
+        Some(end)
+    }
+
+    /// Reads the comma-separated elements between the opening bracket at `position` and `closing_bracket`.
+    #[inline(always)]
+    fn read_list(
+        &mut self,
+        position: usize,
+        closing_bracket: u8,
+        read_element: impl Fn(&mut Self, usize) -> Option<usize>,
+    ) -> Option<usize> {
+        let first = self.next_token(position + 1)?;
+        if first.byte == closing_bracket {
+            return Some(first.position + 1);
+        }
+
+        let mut element_start = first.position;
+        loop {
+            let element_end = read_element(self, element_start)?;
+            let separator = self.next_token(element_end)?;
+            if separator.byte != b',' {
+                return (separator.byte == closing_bracket).then_some(separator.position + 1);
+            }
+            element_start = separator.position + 1;
+        }
+    }
+
+    /// Reads one member of an object, and adds it to `members`.
+    #[inline(always)]
+    fn read_member(&mut self, position: usize, depth: usize) -> Option<usize> {
+        let name_start = self.expect_token(position, b'"')?;
+        let output_start = self.output_position(name_start);
+
+        let string = self.read_string(name_start)?;
+        let quoted_name = &self.input[name_start..string.end];
+        let name = if string.is_plain { Name::plain(quoted_name) } else { Name::decode(quoted_name)? };
+
+        let colon = self.expect_token(string.end, b':')?;
+        let end = self.read_value(colon + 1, depth)?;
+
+        self.members.push(Member { name, span: output_start..self.output_position(end) });
+        Some(end)
+    }
+
+    /// Sorts the members from index `first_member` on, with which the output ends, and closes their object.
+    ///
+    /// Returns `None` if a name is repeated.
+    fn sort_members(&mut self, first_member: usize) -> Option<()> {
+        let members = &mut self.members[first_member..];
+        let start = members.first()?.span.start;
+        members.sort_unstable_by(|left, right| left.name.cmp(&right.name));
+        if !is_strictly_sorted(members) {
+            return None;
+        }
+
+        self.sort_buffer.clear();
+        self.sort_buffer.extend_from_slice(&self.output[start..]);
+        self.output.truncate(start);
+        for Member { span, .. } in members {
+            append_prefix(&mut self.output, &self.sort_buffer[span.start - start..], span.len());
+            self.output.push(b',');
+        }
+
+        let last_comma = self.output.last_mut()?;
+        *last_comma = b'}';
         Some(())
     }
 
-    /// Reads the items between two brackets, which are separated by commas.
     #[inline(always)]
-    fn items(&mut self, at: usize, close: u8, item: impl Fn(&mut Self, usize) -> Option<usize>) -> Option<usize> {
-        let (first, mut at) = self.token(at + 1)?;
-        if first == close {
-            return Some(at + 1);
-        }
-        loop {
-            let end = item(self, at)?;
-            match self.token(end)? {
-                (b',', comma) => at = comma + 1,
-                (other, at) => return (other == close).then_some(at + 1),
-            }
-        }
-    }
-
-    /// Reads a string, and also returns whether all its characters are [plain](strings::skip_plain).
-    #[inline(always)]
-    fn string(&mut self, at: usize) -> Option<(usize, bool)> {
-        let mut at = at + 1;
+    fn read_string(&mut self, opening_quote: usize) -> Option<ScannedString> {
+        let mut position = opening_quote + 1;
         let mut is_plain = true;
         loop {
-            at = strings::skip_plain(self.sent, at);
-            if *self.sent.get(at)? == b'"' {
-                return Some((at + 1, is_plain));
+            position = strings::skip_plain(self.input, position);
+            if *self.input.get(position)? == b'"' {
+                return Some(ScannedString { end: position + 1, is_plain });
             }
-            at = self.character(at)?;
+            position = self.read_character(position)?;
             is_plain = false;
         }
     }
 
-    fn character(&mut self, at: usize) -> Option<usize> {
-        let (character, length) = Character::read(&self.sent[at..])?;
+    /// Reads a character of a string that is not [plain](strings::skip_plain).
+    fn read_character(&mut self, position: usize) -> Option<usize> {
+        let (character, len) = Character::read(&self.input[position..])?;
         if let Character::Escaped(character) = character {
-            self.leave_out(at..at + length);
-            strings::write(character, &mut self.out);
+            self.flush_and_skip(position..position + len);
+            strings::write_canonical(character, &mut self.output);
         }
-        Some(at + length)
+        Some(position + len)
     }
 
-    fn number(&mut self, at: usize) -> Option<usize> {
-        let number = Number::read(&self.sent[at..])?;
-        let end = at + number.len();
-        if self.numbers == Numbers::Exact {
-            self.leave_out(at..end);
-            number.write_exact(&mut self.out)?;
-        } else if !number.is_shortest() {
-            self.leave_out(at..end);
-            number.write_double(&mut self.out)?;
+    fn read_number(&mut self, position: usize) -> Option<usize> {
+        let number = Number::read(&self.input[position..])?;
+        let end = position + number.len();
+
+        if self.number_format == NumberFormat::Exact {
+            self.flush_and_skip(position..end);
+            number.write_exact(&mut self.output)?;
+        } else if !number.is_known_to_be_canonical() {
+            self.flush_and_skip(position..end);
+            number.write_double(&mut self.output)?;
         }
         Some(end)
     }
 
-    /// Skips whitespace. Returns the next byte and its position.
+    /// Returns the position of the next token, or `None` if that token is not `expected`.
     #[inline(always)]
-    fn token(&mut self, mut at: usize) -> Option<(u8, usize)> {
-        if *self.sent.get(at)? <= b' ' {
-            let end = at + self.sent[at..].iter().position(|byte| !is_whitespace(byte))?;
-            self.leave_out(at..end);
-            at = end;
+    fn expect_token(&mut self, position: usize, expected: u8) -> Option<usize> {
+        let token = self.next_token(position)?;
+        (token.byte == expected).then_some(token.position)
+    }
+
+    /// Returns the next token, and leaves any whitespace before it out of the output.
+    #[inline(always)]
+    fn next_token(&mut self, mut position: usize) -> Option<Token> {
+        // No whitespace is above the space, so one comparison suffices for a compact document.
+        if *self.input.get(position)? <= b' ' {
+            let whitespace_len = self.input[position..].iter().position(|byte| !is_whitespace(byte))?;
+            self.flush_and_skip(position..position + whitespace_len);
+            position += whitespace_len;
         }
-        Some((self.sent[at], at))
+        Some(Token { byte: self.input[position], position })
     }
 
-    /// Copies what was read before a part of `sent`, and skips that part.
+    /// Copies the pending input up to `skipped` to the output, and leaves `skipped` itself out.
     #[inline(always)]
-    fn leave_out(&mut self, part: Range<usize>) {
-        append(&mut self.out, &self.sent[self.copied..], part.start - self.copied);
-        self.copied = part.end;
+    fn flush_and_skip(&mut self, skipped: Range<usize>) {
+        append_prefix(&mut self.output, &self.input[self.pending_start..], skipped.start - self.pending_start);
+        self.pending_start = skipped.end;
     }
 
-    /// Returns where a position that was not copied yet will be in `out`.
-    fn place(&self, at: usize) -> usize {
-        self.out.len() + (at - self.copied)
+    /// Returns where a position of the pending input will be in the output.
+    fn output_position(&self, position: usize) -> usize {
+        self.output.len() + (position - self.pending_start)
     }
 }
 
-/// Returns whether the names are in order, and all different.
-fn is_sorted(members: &[(Name<'_>, Range<usize>)]) -> bool {
-    members.is_sorted_by(|(one, _), (other, _)| one < other)
+/// Returns whether the members' names are in order, and all different.
+fn is_strictly_sorted(members: &[Member<'_>]) -> bool {
+    members.is_sorted_by(|left, right| left.name < right.name)
 }
 
 fn is_whitespace(byte: &u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r')
 }
 
-/// Most pieces of a document are shorter than this.
-const CHUNK: usize = 32;
-
-/// Appends the first bytes of a text. It copies too much and drops the rest, because a copy of a fixed length needs no
-/// call.
+/// Appends the first `len` bytes of `text` to `output`.
 #[inline(always)]
-fn append(out: &mut Vec<u8>, text: &[u8], length: usize) {
-    match text.first_chunk::<CHUNK>() {
-        Some(chunk) if length <= CHUNK => {
-            let end = out.len() + length;
-            out.extend_from_slice(chunk);
-            out.truncate(end);
+fn append_prefix(output: &mut Vec<u8>, text: &[u8], len: usize) {
+    match text.first_chunk::<CHUNK_LEN>() {
+        // A copy of a fixed length needs no call to `memcpy`, so it is faster to copy too much and drop the rest.
+        Some(chunk) if len <= CHUNK_LEN => {
+            let end = output.len() + len;
+            output.extend_from_slice(chunk);
+            output.truncate(end);
         }
-        _ => out.extend_from_slice(&text[..length]),
+        _ => output.extend_from_slice(&text[..len]),
     }
 }
 

@@ -1,118 +1,172 @@
-//! The strings of a JSON document: which characters have to be rewritten, and how names sort.
+//! The strings of a JSON document: which characters have to be rewritten, and how member names sort.
+//!
+//! Most bytes of a string are *plain*: they are canonical as they were sent, and sort as they are. The scanner in the
+//! parent module passes over those with [`skip_plain`], and reads each other character as a [`Character`].
 
 use std::{borrow::Cow, io::Write};
 
-/// The name of a member. Names sort by their UTF-16 code units (RFC 8785, section 3.2.3).
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Name<'a> {
-    /// The first eight of `bytes`, which nearly always decide.
-    start: u64,
-    bytes: Cow<'a, [u8]>,
+/// The length of an escape such as `\u00e9`.
+const UNICODE_ESCAPE_LEN: usize = 6;
+
+/// The first byte of U+E000 in UTF-8. From there on, a character may be a noncharacter, or sort differently in UTF-16.
+const FIRST_HIGH_BYTE: u8 = 0xEE;
+
+/// Returns the position of the first byte from `position` on that is not plain, or else the length of `text`.
+///
+/// All bytes are plain except for quotes, backslashes, control characters, and those from [`FIRST_HIGH_BYTE`] on.
+#[inline(always)]
+pub(super) fn skip_plain(text: &[u8], mut position: usize) -> usize {
+    while let Some(chunk) = text[position..].first_chunk::<8>() {
+        let marks = mark_first_special_byte(u64::from_le_bytes(*chunk));
+        if marks != 0 {
+            let plain_bytes = marks.trailing_zeros() as usize / 8;
+            return position + plain_bytes;
+        }
+        position += chunk.len();
+    }
+
+    let is_plain = |byte: &&u8| !matches!(byte, b'"' | b'\\' | ..b' ' | FIRST_HIGH_BYTE..);
+    position + text[position..].iter().take_while(is_plain).count()
 }
 
-/// A character that is not [plain](skip_plain).
+/// Tests eight bytes at once, and returns 0 if all are plain.
+///
+/// Otherwise the lowest bit that is set in the result is the top bit of the first byte that is not plain.
+#[inline(always)]
+fn mark_first_special_byte(word: u64) -> u64 {
+    // Flipping one bit swaps the quote with the space, and keeps the control characters below both.
+    let quotes_and_controls = mark_first_below(word ^ repeated(b'"' ^ b' '), b' ' + 1);
+    // This turns each backslash into zero.
+    let backslashes = mark_first_below(word ^ repeated(b'\\'), 1);
+    // Inverting all bits turns the highest bytes into the lowest.
+    let high_bytes = mark_first_below(!word, !FIRST_HIGH_BYTE + 1);
+
+    (quotes_and_controls | backslashes | high_bytes) & repeated(0x80)
+}
+
+/// Returns a word in which the top bit is set for the first byte of `word` that is below `limit`, and for no byte
+/// before it. All other bits are meaningless.
+#[inline(always)]
+fn mark_first_below(word: u64, limit: u8) -> u64 {
+    word.wrapping_sub(repeated(limit)) & !word
+}
+
+#[inline(always)]
+fn repeated(byte: u8) -> u64 {
+    u64::from_ne_bytes([byte; 8])
+}
+
+/// A character of a string that is not [plain](skip_plain).
 pub(super) enum Character {
-    /// It is canonical as it was sent.
+    /// The character is canonical as it was sent.
     AsSent,
-    /// It was sent as an escape that may not be the canonical one.
+    /// The character was sent as an escape that may not be its canonical form.
     Escaped(char),
 }
 
-impl<'a> Name<'a> {
-    /// Takes a string with its quotes, all of whose characters are [plain](skip_plain).
-    #[inline(always)]
-    pub(super) fn plain(quoted: &'a [u8]) -> Self {
-        Self::new(Cow::Borrowed(&quoted[1..quoted.len() - 1]))
-    }
-
-    /// Takes any string with its quotes.
-    pub(super) fn decode(quoted: &[u8]) -> Option<Self> {
-        // UTF-8 sorts like UTF-16, except that U+E000 to U+FFFF have to come last. They begin with these two bytes.
-        let last = |byte| if matches!(byte, 0xEE | 0xEF) { byte + 0x10 } else { byte };
-        Some(Self::new(serde_json::from_slice::<String>(quoted).ok()?.bytes().map(last).collect()))
-    }
-
-    #[inline(always)]
-    fn new(bytes: Cow<'a, [u8]>) -> Self {
-        let start = match bytes.first_chunk() {
-            Some(first) => u64::from_be_bytes(*first),
-            None => bytes.iter().rev().fold(0, |start, byte| start >> 8 | u64::from(*byte) << 56),
-        };
-        Self { start, bytes }
-    }
-}
-
 impl Character {
-    /// Reads the character with which valid UTF-8 begins, and returns its length too. Returns `None` if it is malformed
-    /// or not I-JSON (RFC 7493, section 2.1).
+    /// Reads the character with which `text` begins, and returns it with its length in bytes.
+    ///
+    /// `text` must be valid UTF-8. Returns `None` if the character is malformed or not I-JSON (RFC 7493, section 2.1).
     pub(super) fn read(text: &[u8]) -> Option<(Self, usize)> {
         match text {
             [b'\\', b'"' | b'\\' | b'b' | b'f' | b'n' | b'r' | b't', ..] => Some((Self::AsSent, 2)),
             [b'\\', b'/', ..] => Some((Self::Escaped('/'), 2)),
             [b'\\', ..] => {
-                let first = code_unit(text)?;
-                let second = text.get(ESCAPE..).and_then(code_unit);
-                let character = char::decode_utf16([first].into_iter().chain(second)).next()?.ok()?;
-                is_allowed(character).then_some((Self::Escaped(character), ESCAPE * character.len_utf16()))
+                let character = read_escaped_character(text)?;
+                let len = UNICODE_ESCAPE_LEN * character.len_utf16();
+                is_allowed(character).then_some((Self::Escaped(character), len))
             }
-            [first @ HIGH..=u8::MAX, ..] => {
-                let bytes = text.get(..first.leading_ones() as usize)?;
-                str::from_utf8(bytes).ok()?.chars().all(is_allowed).then_some((Self::AsSent, bytes.len()))
+            [first @ FIRST_HIGH_BYTE..=u8::MAX, ..] => {
+                // In UTF-8, the first byte has one leading 1 for each byte of the character.
+                let len = first.leading_ones() as usize;
+                let encoded = str::from_utf8(text.get(..len)?).ok()?;
+                encoded.chars().all(is_allowed).then_some((Self::AsSent, len))
             }
+            // JSON allows no unescaped control characters.
             _ => None,
         }
     }
 }
 
-/// The length of an escape such as `\u00e9`.
-const ESCAPE: usize = 6;
+/// Reads a character that is written as one `\u` escape, or as two if it is a surrogate pair.
+fn read_escaped_character(text: &[u8]) -> Option<char> {
+    let first = read_code_unit(text)?;
+    let decoded = match text.get(UNICODE_ESCAPE_LEN..).and_then(read_code_unit) {
+        Some(second) => char::decode_utf16([first, second]).next(),
+        None => char::decode_utf16([first]).next(),
+    };
+    decoded?.ok()
+}
 
-/// From this first byte on, a character in UTF-8 may be a noncharacter, or sort differently in UTF-16.
-const HIGH: u8 = 0xEE;
-
-/// Reads the escape with which a text begins.
-fn code_unit(text: &[u8]) -> Option<u16> {
+/// Reads the UTF-16 code unit of the `\u` escape with which `text` begins.
+fn read_code_unit(text: &[u8]) -> Option<u16> {
     let digits = text.strip_prefix(b"\\u")?.first_chunk::<4>()?;
-    digits.iter().try_fold(0, |unit, digit| Some(unit << 4 | char::from(*digit).to_digit(16)? as u16))
+    let mut unit = 0;
+    for &digit in digits {
+        let value = char::from(digit).to_digit(16)? as u16;
+        unit = (unit << 4) | value;
+    }
+    Some(unit)
 }
 
-/// Returns `false` for a noncharacter.
+/// Returns whether I-JSON allows this character, which it does unless Unicode defines it as a noncharacter.
 fn is_allowed(character: char) -> bool {
-    u32::from(character) & 0xFFFE != 0xFFFE && !matches!(character, '\u{FDD0}'..='\u{FDEF}')
+    // The last two code points of each plane end in FFFE and FFFF.
+    let is_at_end_of_plane = (u32::from(character) & 0xFFFE) == 0xFFFE;
+    !is_at_end_of_plane && !matches!(character, '\u{FDD0}'..='\u{FDEF}')
 }
 
-/// Writes a character of a string (RFC 8785, section 3.2.2.2).
-pub(super) fn write(character: char, out: &mut Vec<u8>) {
+/// Writes a character of a string in its canonical form (RFC 8785, section 3.2.2.2).
+pub(super) fn write_canonical(character: char, output: &mut Vec<u8>) {
     match character {
-        '"' | '\\' => out.extend([b'\\', character as u8]),
-        '\x08' => out.extend(br"\b"),
-        '\t' => out.extend(br"\t"),
-        '\n' => out.extend(br"\n"),
-        '\x0c' => out.extend(br"\f"),
-        '\r' => out.extend(br"\r"),
-        ..' ' => write!(out, "\\u{:04x}", character as u8).expect("a vector takes all bytes"),
-        _ => out.extend(character.encode_utf8(&mut [0; 4]).as_bytes()),
+        '"' | '\\' => output.extend([b'\\', character as u8]),
+        '\x08' => output.extend(br"\b"),
+        '\t' => output.extend(br"\t"),
+        '\n' => output.extend(br"\n"),
+        '\x0c' => output.extend(br"\f"),
+        '\r' => output.extend(br"\r"),
+        ..' ' => write!(output, "\\u{:04x}", character as u8).expect("a vector takes all bytes"),
+        _ => output.extend(character.encode_utf8(&mut [0; 4]).as_bytes()),
     }
 }
 
-/// Returns the position of the next byte that is not plain, or the end. Plain bytes are canonical and sort as they are.
-/// The others are quotes, backslashes, control characters, and those from [`HIGH`] on.
-#[inline(always)]
-pub(super) fn skip_plain(text: &[u8], mut at: usize) -> usize {
-    // Eight bytes are tested at once. `below` sets the highest bit of the first byte that is below a limit, and of no
-    // byte before it.
-    const EACH: u64 = u64::MAX / 0xFF;
-    let each = |byte: u8| EACH * u64::from(byte);
-    let below = |word: u64, limit: u8| word.wrapping_sub(each(limit)) & !word;
-    while let Some(chunk) = text[at..].first_chunk() {
-        let word = u64::from_le_bytes(*chunk);
-        // Changing one bit swaps the quote with the space, and keeps the control characters below it.
-        let quotes_and_controls = below(word ^ each(b'"' ^ b' '), b' ' + 1);
-        let found = (quotes_and_controls | below(word ^ each(b'\\'), 1) | below(!word, !HIGH + 1)) & each(0x80);
-        if found != 0 {
-            return at + found.trailing_zeros() as usize / 8;
-        }
-        at += 8;
+/// The sort key of a member's name. Names sort by their UTF-16 code units (RFC 8785, section 3.2.3).
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Name<'a> {
+    /// The first eight of `bytes` as a big-endian number, padded with zeros. They nearly always decide a comparison.
+    prefix: u64,
+    bytes: Cow<'a, [u8]>,
+}
+
+impl<'a> Name<'a> {
+    /// Creates the sort key of a quoted string whose bytes are all [plain](skip_plain).
+    #[inline(always)]
+    pub(super) fn plain(quoted: &'a [u8]) -> Self {
+        Self::new(Cow::Borrowed(&quoted[1..quoted.len() - 1]))
     }
-    at + text[at..].iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' ' | HIGH..)).count()
+
+    /// Creates the sort key of any quoted string. Returns `None` if the string is malformed.
+    pub(super) fn decode(quoted: &[u8]) -> Option<Self> {
+        let name: String = serde_json::from_slice(quoted).ok()?;
+        Some(Self::new(name.bytes().map(in_utf_16_order).collect()))
+    }
+
+    #[inline(always)]
+    fn new(bytes: Cow<'a, [u8]>) -> Self {
+        let prefix = match bytes.first_chunk() {
+            Some(first_eight) => u64::from_be_bytes(*first_eight),
+            // Each byte is shifted in from the top, so the first byte ends up as the most significant.
+            None => bytes.iter().rev().fold(0, |prefix, &byte| (prefix >> 8) | (u64::from(byte) << 56)),
+        };
+        Self { prefix, bytes }
+    }
+}
+
+/// Changes a byte of UTF-8 so that the text sorts as it would in UTF-16.
+///
+/// The two orders differ only in that U+E000 to U+FFFF come last in UTF-16. Those characters begin with 0xEE or 0xEF,
+/// which are moved above every other byte of UTF-8.
+fn in_utf_16_order(byte: u8) -> u8 {
+    if matches!(byte, 0xEE | 0xEF) { byte + 0x10 } else { byte }
 }

@@ -1,3 +1,5 @@
+//! Examples of the canonical form, and of documents that have none.
+
 use std::{env, fs, path::PathBuf};
 
 fn canonical(document: &[u8]) -> Option<String> {
