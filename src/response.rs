@@ -1,4 +1,8 @@
 //! The stored response: a versioned encoding of status, headers, body and trailers.
+//!
+//! A front end encodes a response as a [`StoredResponse`], a store saves its bytes without looking into them, and a
+//! replay decodes them again. Step lists and receipts use the same container. `encoding` has the binary format, and
+//! [`version`] the header by which a store recognizes an outdated step list.
 
 use std::fmt;
 
@@ -9,6 +13,7 @@ mod encoding;
 pub(crate) mod version;
 
 pub(crate) use encoding::Encoder;
+use encoding::Kind;
 
 /// A response encoded for a store, as opaque bytes with a format version and a checksum.
 ///
@@ -35,7 +40,7 @@ pub(crate) use encoding::Encoder;
 #[doc(alias = "cached_response")]
 #[derive(Clone, PartialEq, Eq)]
 pub struct StoredResponse {
-    /// Checked when it was created or read.
+    /// These bytes were checked when they were created or read, so decoding them cannot fail.
     encoded: Bytes,
 }
 
@@ -53,7 +58,7 @@ impl StoredResponse {
     /// Encodes only the status of a response that was sent but cannot be replayed.
     #[must_use]
     pub fn not_replayable(status: StatusCode) -> Self {
-        Encoder::other(encoding::NOT_REPLAYABLE, status, &[])
+        Encoder::without_headers(Kind::NotReplayable, status, &[])
     }
 
     /// Encodes content that a store wrapper has transformed, such as an encrypted response. The status stays readable.
@@ -66,7 +71,7 @@ impl StoredResponse {
     /// Panics if the content is 4 GiB or longer.
     #[must_use]
     pub fn sealed(status: StatusCode, content: &[u8]) -> Self {
-        Encoder::other(encoding::SEALED, status, content)
+        Encoder::without_headers(Kind::Sealed, status, content)
     }
 
     /// Encodes a whole response with the headers that `keep` accepts, but without trailers.
@@ -83,10 +88,12 @@ impl StoredResponse {
     ///
     /// Fails if the bytes are not exactly what this or an earlier version of the crate has written.
     pub fn from_encoded(encoded: impl Into<Bytes>) -> Result<Self, DamagedResponse> {
-        encoding::read(encoded.into())
+        let encoded = encoded.into();
+        encoding::check(&encoded)?;
+        Ok(Self { encoded })
     }
 
-    /// Wraps bytes that were checked before.
+    /// Wraps bytes that came from another `StoredResponse`, without checking them again.
     #[cfg(feature = "memory")]
     pub(crate) fn checked(encoded: Bytes) -> Self {
         Self { encoded }
@@ -107,13 +114,13 @@ impl StoredResponse {
     /// Returns whether this contains the whole response, and not only its status.
     #[must_use]
     pub fn is_replayable(&self) -> bool {
-        encoding::kind(&self.encoded) == encoding::REPLAYABLE
+        encoding::kind(&self.encoded) == Kind::Replayable
     }
 
     /// Returns whether a store wrapper has to decode this response before it can be replayed.
     #[must_use]
     pub fn is_sealed(&self) -> bool {
-        encoding::kind(&self.encoded) == encoding::SEALED
+        encoding::kind(&self.encoded) == Kind::Sealed
     }
 
     /// Returns the content that was passed to [`sealed`](Self::sealed), without copying it. Returns `None` if this is
@@ -129,16 +136,20 @@ impl StoredResponse {
     /// them. To get a response for a client, use [`IdempotencyLayer::status`](crate::IdempotencyLayer::status).
     #[must_use]
     pub fn to_response(&self) -> Option<Response<Bytes>> {
-        self.is_replayable().then(|| self.decode().0)
+        if !self.is_replayable() {
+            return None;
+        }
+        let (response, _trailers) = self.decode();
+        Some(response)
     }
 
-    /// Decodes everything. The headers have their original order.
+    /// Decodes the response, and its trailers if it has any. The headers have their original order.
     pub(crate) fn decode(&self) -> (Response<Bytes>, Option<HeaderMap>) {
-        let (headers, body, trailers) = encoding::decode(&self.encoded);
-        let mut response = Response::new(body);
+        let parts = encoding::decode(&self.encoded);
+        let mut response = Response::new(parts.body);
         *response.status_mut() = self.status();
-        *response.headers_mut() = headers;
-        (response, trailers)
+        *response.headers_mut() = parts.headers;
+        (response, parts.trailers)
     }
 
     /// Returns the body without copying it.
