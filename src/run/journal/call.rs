@@ -1,6 +1,6 @@
 //! The arguments and the result of [`Journal::next`](super::Journal::next).
 //!
-//! `steps::begin` describes each call of a step, a commit or a decision with these types, and acts on the [`Next`] that
+//! `run::steps` describes each call of a step, a commit or a decision with these types, and acts on the [`Next`] that
 //! it gets back.
 
 /// One call of a step, a commit or a decision.

@@ -15,6 +15,7 @@ use std::{
 use super::{call::Effect, step::Step, table::Table};
 use crate::store::steps::name_hash;
 
+/// The running and the failed calls of one attempt.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     /// The indices of the running steps and commits that are not items.
@@ -80,6 +81,7 @@ impl Calls {
         self.without_result.iter().copied()
     }
 
+    /// Notes that the engine has failed the latest call with this name.
     pub(super) fn note_engine_failure(&mut self, name: &str, steps: &Table) {
         self.engine_failures.insert(name.to_owned());
         // The call may have failed while it was waiting, in which case `end` is never called for it.
@@ -99,6 +101,7 @@ impl Calls {
         self.engine_failures.iter().map(String::as_str)
     }
 
+    /// Notes that another call has waited in vain for the failed call with this name to be repeated.
     pub(super) fn give_up(&mut self, name: &str) {
         self.given_up.insert(name.to_owned());
     }
@@ -107,6 +110,7 @@ impl Calls {
         self.given_up.contains(name)
     }
 
+    /// Notes that a call has failed before its step could be added to the table.
     pub(super) fn note_unregistered(&mut self, name: &str) {
         self.unregistered.push(name.to_owned());
     }
@@ -119,6 +123,7 @@ impl Calls {
         mem::take(&mut self.unregistered)
     }
 
+    /// Notes that a step was rejected inside the transaction with this name hash.
     pub(super) fn spoil_transaction(&mut self, name_hash: &str) {
         self.spoiled_transactions.push(name_hash.to_owned());
     }

@@ -8,6 +8,7 @@
 
 use super::{state::Saved, table::Table};
 
+/// The decisions that one attempt has made. Their values and states are in the [`Table`].
 #[derive(Debug, Default)]
 pub(super) struct Decisions {
     /// The indices of this attempt's decisions in the table, in the order in which they were made.

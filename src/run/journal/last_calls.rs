@@ -1,8 +1,8 @@
 //! Tracks the last attempt that may have called each step, to detect outdated lookups by an operator.
 //!
 //! Before operators [settle](../../../ARCHITECTURE.md#glossary) or retract a step, they look up at the gateway what it
-//! did. That finding is outdated if an attempt has called the step since. So `admin` checks each command's [`LookedUp`]
-//! against the record's [`LastCalls`].
+//! did. That finding is outdated if an attempt has called the step since. So `run::admin` and the CLI check a command's
+//! [`LookedUp`] against the record's [`LastCalls`].
 //!
 //! An unfinished step is repeated without a write, so by default every takeover counts as a call of every step. A run
 //! that knows which steps it did not call says so in its final write, in the header `steps-called`:
@@ -284,7 +284,8 @@ impl LookedUp {
             return Ok(None);
         }
 
-        // A retry sets no flag. If one has run and the result is still unread, its type is probably wrong.
+        // A retry does not set `Flag::Rejected`. If a retry has run since, and the result is still unread, its type is
+        // probably wrong too.
         let may_correct = may_correct || !record.is_resumed();
         let earlier_lookup = LastCalls::of(record).lookup_of(name).unwrap_or(self.attempt);
         let may_replace = match self.attempt.cmp(&earlier_lookup) {

@@ -74,8 +74,8 @@ fn add_new_step(mut other: StoredStep, steps: &mut Table) {
 
 /// Combines a step that the journal already has with its version in the store.
 fn update_known_step(index: usize, mut other: StoredStep, steps: &mut Table, mode: Mode) {
-    // Resumable work never shares its record with another run, so it already knows every call of this step.
     let is_unsent = other.take_unsent();
+    // Only plain work can share its record with another run. Resumable work already knows every call of this step.
     if mode == Mode::Plain && !is_unsent && other.may_have_taken_effect() {
         steps[index].set_sent(Sent::Earlier);
     }

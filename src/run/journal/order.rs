@@ -92,12 +92,10 @@ fn is_accounted_for(step: &Step, role: Role) -> bool {
 fn is_commit_to_retry(step: &Step) -> bool {
     let is_from_earlier_attempt = step.origin() == Origin::AnotherRun && !step.has_begun();
     let has_failed_without_effect = !step.is_finished() && !step.may_have_taken_effect();
+    // If the work has continued without the transaction, `reaction_to` guards it instead.
+    let is_tolerated = step.has_flag(Flag::Tolerated);
 
-    is_from_earlier_attempt
-        && has_failed_without_effect
-        && !step.has_flag(Flag::Concurrent)
-        // If the work has continued without the transaction, `reaction_to` guards it instead.
-        && !step.has_flag(Flag::Tolerated)
+    is_from_earlier_attempt && has_failed_without_effect && !is_tolerated && !step.has_flag(Flag::Concurrent)
 }
 
 /// Returns an unresolved step that the step `own_index` has started without, although the two may be alternatives.

@@ -6,6 +6,7 @@
 
 use std::collections::HashSet;
 
+/// What one attempt has called, read and skipped so far.
 #[derive(Debug, Default)]
 pub(super) struct AttemptPath {
     /// Whether the work has called anything with a side effect, whatever became of that call.

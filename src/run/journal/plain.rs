@@ -1,8 +1,9 @@
 //! The rules for [unresolved steps](../../../ARCHITECTURE.md#glossary) in plain mode and in `recover` functions.
 //!
 //! Such code often omits a step for a good reason, and each retry repeats whatever it does outside of steps. So these
-//! rules are more lenient than those in [`resumable`](super::resumable). At worst, a step keeps errors from being
-//! stored and writes from committing. A handler's success without writes is never discarded, and only logs a warning.
+//! rules are more lenient than those in [`resumable`](super::resumable). At worst, a step keeps a handler's errors
+//! from being stored and its writes from committing. A success without writes is stored, and logs a warning. No
+//! response of a `recover` function is stored if it [may deny a side effect](may_deny_side_effect).
 //!
 //! [`unresolved`](super::unresolved) combines the restrictions of all steps.
 
@@ -89,7 +90,7 @@ fn restriction_of_finished(step: &Step, role: Role, excuses: Excuses) -> Restric
 
 /// Returns the restriction of an earlier attempt's unfinished step that this attempt has not repeated.
 fn restriction_of_unfinished(step: &Step, role: Role) -> Restriction {
-    // A `recover` function that has read the step knows that its outcome is open.
+    // A `recover` function that has read the step knows that its outcome is unknown.
     if step.visit() == Visit::Read && role.may_compensate() {
         return Restriction::Doubtful;
     }

@@ -2,7 +2,8 @@
 //!
 //! Resumable work has to declare that a call is optional, but plain work just carries on. So if a step starts after
 //! another has failed, [`Reactions`] flags the failed step as [`Flag::Tolerated`]. A later attempt may then omit that
-//! step. If it is a commit, a later attempt must not complete it, because the reaction may have been a refund.
+//! step. If that step is a commit, the reaction may have been a refund. So unless the commit is an item,
+//! [`reaction_to`](super::order::reaction_to) keeps it from succeeding while the reaction is unresolved.
 //!
 //! A call in another branch of a join is no reaction. Such calls are recognized by [`Flag::Concurrent`].
 
@@ -11,6 +12,7 @@ use std::{collections::BTreeSet, mem};
 use super::{calls::Calls, step::Step, table::Table};
 use crate::store::steps::Flag;
 
+/// The state that distinguishes a reaction to a failure, such as a refund, from a call in another branch of a join.
 #[derive(Debug, Default)]
 pub(super) struct Reactions {
     /// The indices of the steps that have failed, and that the work has not reacted to yet.

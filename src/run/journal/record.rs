@@ -1,12 +1,13 @@
 //! What a run knows about the step list in its [record](../../../ARCHITECTURE.md#glossary).
 //!
-//! Each write replaces the whole list. `state::persistence` takes a [`Snapshot`] together with the encoded list, sends
-//! the write, and reports its outcome with that snapshot. The snapshot is needed because other steps can begin and
-//! finish while the write is under way.
+//! Each write replaces the whole list. The engine takes a [`Snapshot`] together with the encoded list, sends the
+//! write, and reports its outcome with that snapshot. The snapshot is needed because other steps can begin and finish
+//! while the write is under way.
 
 use super::{decisions::Decisions, state::Saved, step::Step, table::Table};
 use crate::{response::StoredResponse, store::steps::Owner};
 
+/// What one run has learned from its reads and writes of the step list.
 #[derive(Debug)]
 pub(super) struct RecordState {
     content: Content,
@@ -41,6 +42,7 @@ pub(in crate::run) struct Snapshot {
     new_results: Vec<NewResult>,
 }
 
+/// A result in a write, and whether it was void when that write was encoded.
 struct NewResult {
     index: usize,
     is_void: bool,

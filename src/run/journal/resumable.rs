@@ -24,7 +24,7 @@ use crate::{
 ///
 /// `own_index` is the index of the called step, if the journal already has it.
 pub(super) fn blocking_failure(view: &View<'_>, call: &Called<'_>, own_index: Option<usize>) -> Option<usize> {
-    // Only a new side effect could be a reaction that the next attempt would not repeat.
+    // A failure blocks only new side effects, so a decision or a repeated step need not wait.
     let is_repeat = own_index.is_some_and(|index| was_started_before(&view.steps[index]));
     if call.effect == Effect::Never || is_repeat {
         return None;
@@ -101,8 +101,8 @@ fn restriction_of_omitted_item(item: &Step, has_entered_loop: bool) -> Restricti
     if item.has_flag(Flag::AfterFailure) { Restriction::Doubtful } else { Restriction::None }
 }
 
-/// Returns what the engine knows about a step's side effects. A step that has ended without any, or that the work has
-/// skipped without a result, does not count.
+/// Returns what the engine knows about a step's side effects. A step does not count if it has ended without a side
+/// effect, or if the work has skipped it without a result.
 pub(super) fn effects(step: &Step) -> Effects {
     let is_skipped_without_result = step.visit() == Visit::Skipped && !step.is_finished();
     let is_harmless = is_skipped_without_result || !step.may_have_taken_effect();

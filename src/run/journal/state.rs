@@ -56,7 +56,7 @@ impl Work {
         if self == Self::Dropped { Self::Repeating } else { Self::Running }
     }
 
-    /// Returns the state after the work has ended without a result.
+    /// Returns the state after the work has returned or was cancelled.
     ///
     /// Work that was cancelled once stays in doubt, because a later error does not show what the cancelled call did.
     pub(super) fn end(self, has_returned: bool) -> Self {
@@ -79,7 +79,7 @@ pub(super) enum Sent {
     Nothing,
     /// Only the latest call of this attempt, which can still be retracted.
     Latest,
-    /// A call that can no longer be retracted.
+    /// At least one call that can no longer be retracted, or the step has finished.
     Earlier,
 }
 

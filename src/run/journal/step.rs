@@ -20,6 +20,7 @@ use crate::{
     },
 };
 
+/// A step, a commit or a decision: its stored form, and what this attempt has done with it.
 #[derive(Debug)]
 pub(super) struct Step {
     /// The part that is written to the record. All other fields last only for this attempt.
@@ -313,11 +314,13 @@ impl Step {
 
     /// Notes that the step's work has returned or was cancelled.
     pub(super) fn end(&mut self, has_returned: bool) {
+        // Work that has produced a result is not in doubt, even if an earlier call was cancelled.
         let has_new_result = self.saved.is_pending();
         self.work = if has_new_result { Work::Returned } else { self.work.end(has_returned) };
         self.apply_retraction();
     }
 
+    /// Applies a pending retraction if the call has returned, and no other call of the step may have been sent.
     fn apply_retraction(&mut self) {
         let is_retracted = mem::take(&mut self.has_pending_retraction);
         if is_retracted && self.work == Work::Returned && self.sent == Sent::Latest {
@@ -432,8 +435,8 @@ impl Step {
             (own_start, other_start) => own_start.or(other_start),
         };
 
-        let has_finished_in_known_place = other.is_finished() && !other.within.is_empty();
-        if self.stored.within.is_empty() || has_finished_in_known_place {
+        let has_finished_with_known_enclosing = other.is_finished() && !other.within.is_empty();
+        if self.stored.within.is_empty() || has_finished_with_known_enclosing {
             self.stored.within = mem::take(&mut other.within);
         }
     }

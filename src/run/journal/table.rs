@@ -21,6 +21,7 @@ use crate::store::{
     steps::{Flag, List},
 };
 
+/// The steps of all attempts, with their totals and a cache of their encoded list.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     steps: Vec<Step>,

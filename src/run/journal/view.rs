@@ -11,6 +11,7 @@ use crate::{
     store::steps::{Flag, Owner},
 };
 
+/// The parts of a [`Journal`](super::Journal) that the rules may read.
 pub(super) struct View<'a> {
     pub(super) mode: Mode,
     pub(super) role: Role,
@@ -30,8 +31,8 @@ impl View<'_> {
 
     /// Returns whether this attempt has replayed or skipped a step that encloses this step, and so never reaches it.
     ///
-    /// The order of finishing does not always show the nesting, because a commit can arrive after its enclosing step
-    /// has finished.
+    /// [`Visit::Covered`] does not always show that. It is derived from the order of finishing, and a commit can arrive
+    /// after its enclosing step has finished.
     pub(super) fn is_bypassed(&self, index: usize) -> bool {
         // This flag keeps a step unresolved although its enclosing step has finished.
         let is_left_out = self.steps[index].has_flag(Flag::LeftOut);
