@@ -1,8 +1,8 @@
 //! The stored response: a versioned encoding of status, headers, body and trailers.
 //!
-//! A front end encodes a response as a [`StoredResponse`], a store saves its bytes without looking into them, and a
-//! replay decodes them again. Step lists and receipts use the same container. `encoding` has the binary format, and
-//! [`version`] the header by which a store recognizes an outdated step list.
+//! A front end encodes a response as a [`StoredResponse`], a store saves its bytes, and a replay decodes them again.
+//! Step lists and receipts use the same container. [`encoding`] has the binary format, and [`version`] the header by
+//! which a store recognizes an outdated step list.
 
 use std::fmt;
 

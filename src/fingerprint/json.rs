@@ -57,7 +57,7 @@ struct Scanner<'a> {
     input: &'a [u8],
     number_format: NumberFormat,
     output: Vec<u8>,
-    /// The position in `input` from which all that was read is canonical, and is not in `output` yet.
+    /// The start of the *pending* input, which was read and is canonical, but is not in `output` yet.
     pending_start: usize,
     /// The members of all open objects, with those of the innermost object last.
     members: Vec<Member<'a>>,

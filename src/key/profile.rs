@@ -1,4 +1,6 @@
-//! `Profile`, which selects the default, IETF or Stripe conventions.
+//! [`Profile`], which selects the default, IETF or Stripe conventions.
+//!
+//! The profile only names a choice. [`syntax`](super::syntax) applies it to keys, and the layer to its rejections.
 
 use std::{error::Error, fmt, str::FromStr};
 

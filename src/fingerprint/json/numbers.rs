@@ -111,8 +111,8 @@ impl<'a> Number<'a> {
 
     /// Writes the number as a fraction without leading and trailing zeros, and a power of ten.
     ///
-    /// Zero is `.e0`, whatever its sign and exponent. Returns `None` if another number's exponent does not fit an
-    /// `i32`.
+    /// Zero is `.e0`, whatever its sign and exponent. Returns `None` if the number is not zero, and its exponent does
+    /// not fit an `i32`.
     #[inline(always)]
     pub(super) fn write_exact(&self, output: &mut Vec<u8>) -> Option<()> {
         let Some(SignificantDigits { integer, fraction, mut exponent }) = self.significant_digits() else {
@@ -140,7 +140,7 @@ impl<'a> Number<'a> {
         Some(())
     }
 
-    /// Returns the significant digits before the exponent, or `None` if the number is zero.
+    /// Returns the significant digits, or `None` if the number is zero. The exponent that was sent is not applied.
     #[inline(always)]
     fn significant_digits(&self) -> Option<SignificantDigits<'a>> {
         let fraction = trim_trailing_zeros(self.fraction);
