@@ -1,7 +1,11 @@
-//! The body type for requests and responses: passed through, buffered, streamed, or broken.
+//! The body type of the requests and responses that pass through the layer.
+//!
+//! A [`Body`] either wraps the application's body, or is an [`OwnBody`], whose data the layer has buffered or receives
+//! from another task. `guard` does not know the application's body type, so it returns a [`Content`], which the service
+//! then converts into a `Body`.
 
 use std::{
-    fmt,
+    fmt, mem,
     panic::{RefUnwindSafe, UnwindSafe},
     pin::Pin,
     task::{Context, Poll, ready},
@@ -33,28 +37,29 @@ pin_project! {
 pin_project! {
     #[project = KindProjection]
     enum Kind<B> {
-        Passed { #[pin] body: B, unmark: bool },
+        Passed { #[pin] body: B, removes_replay_marker: bool },
         Own { body: OwnBody },
     }
 }
 
 impl<B: HttpBody<Data = Bytes>> Body<B> {
-    /// Passes a body through unchanged.
-    pub(crate) fn passed(body: B) -> Self {
-        Self { kind: Kind::Passed { body, unmark: false } }
-    }
-
-    pub(crate) fn own(body: OwnBody) -> Self {
-        Self { kind: Kind::Own { body } }
-    }
-
-    /// `restore` gives the inner service's body its type.
+    /// Converts the body that `guard` has returned. `restore` gives the inner service's body its original type back.
     pub(crate) fn new<T>(content: Content<T>, restore: impl FnOnce(T) -> B) -> Self {
         match content {
             Content::Passed(body) => Self::passed(restore(body)),
-            Content::Unmarked(body) => Self { kind: Kind::Passed { body: restore(body), unmark: true } },
+            Content::Unmarked(body) => Self { kind: Kind::Passed { body: restore(body), removes_replay_marker: true } },
             Content::Own(body) => Self::own(body),
         }
+    }
+
+    /// Passes a body through unchanged.
+    pub(crate) fn passed(body: B) -> Self {
+        Self { kind: Kind::Passed { body, removes_replay_marker: false } }
+    }
+
+    /// Wraps a body that the layer has read or created.
+    pub(crate) fn own(body: OwnBody) -> Self {
+        Self { kind: Kind::Own { body } }
     }
 }
 
@@ -64,9 +69,9 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>>> HttpBody for Body<B> {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.project().kind.project() {
-            KindProjection::Passed { body, unmark } => match body.poll_frame(cx).map_err(Into::into) {
-                Poll::Ready(Some(Ok(frame))) if *unmark => Poll::Ready(Some(Ok(without_marker(frame)))),
-                poll => poll,
+            KindProjection::Passed { body, removes_replay_marker } => match body.poll_frame(cx).map_err(Into::into) {
+                Poll::Ready(Some(Ok(frame))) if *removes_replay_marker => Poll::Ready(Some(Ok(without_marker(frame)))),
+                other => other,
             },
             KindProjection::Own { body } => body.poll_frame(cx),
         }
@@ -87,14 +92,15 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>>> HttpBody for Body<B> {
     }
 }
 
-// Only the boxed error lacks these traits, and it is moved out whole.
+// Only the boxed error of a broken body lacks these traits. That error is moved out whole, so a panic cannot leave it
+// in an inconsistent state.
 impl<B: HttpBody + UnwindSafe> UnwindSafe for Body<B> {}
 impl<B: HttpBody + RefUnwindSafe> RefUnwindSafe for Body<B> {}
 
 /// Returns an empty body. tower-http layers that create responses, such as `CorsLayer` and `TimeoutLayer`, need this.
 impl<B: HttpBody<Data = Bytes>> Default for Body<B> {
     fn default() -> Self {
-        Self::own(OwnBody::buffered(Bytes::new(), None))
+        Self::own(OwnBody::empty())
     }
 }
 
@@ -109,14 +115,16 @@ impl<B: HttpBody> fmt::Debug for Body<B> {
     }
 }
 
-/// Any body that another task can read.
+/// A body of any type, which can be moved to another task.
 pub(crate) type BoxBody = Pin<Box<dyn HttpBody<Data = Bytes, Error = BoxError> + Send>>;
 
 /// The body of a response as `guard` returns it. `B` stands for the body of the inner service.
 pub(crate) enum Content<B> {
+    /// The inner service's body, which is passed on unchanged.
     Passed(B),
-    /// The body of a first response, whose trailers must not have the marker of a replay.
+    /// The inner service's body for a response that is not a replay, so the replay marker is removed from its trailers.
     Unmarked(B),
+    /// A body that the layer has read or created.
     Own(OwnBody),
 }
 
@@ -128,60 +136,74 @@ impl<B> From<Bytes> for Content<B> {
 
 /// A body whose data the layer has read or created.
 pub(crate) enum OwnBody {
+    /// A complete body in memory.
     Buffered { data: Bytes, trailers: Option<Box<HeaderMap>> },
-    Streaming { pieces: UnboundedReceiver<Piece>, left: Option<u64> },
-    Broken { start: Bytes, paused: bool, error: Option<BoxError> },
+    /// A body that another task is still producing. It becomes `Buffered` or `Broken` when the stream ends.
+    Streaming { pieces: UnboundedReceiver<Piece>, bytes_left: Option<u64> },
+    /// A body that yields its data, returns `Pending` once, and then fails.
+    Broken { data: Bytes, has_paused: bool, error: Option<BoxError> },
 }
 
 impl OwnBody {
-    /// Contains all data and the trailers.
+    /// Creates a complete body.
     pub(crate) fn buffered(data: Bytes, trailers: Option<Box<HeaderMap>>) -> Self {
         Self::Buffered { data, trailers }
     }
 
-    /// Returns what another task sends, until that task reports the end. `left` is the length in bytes if it is known.
-    pub(crate) fn streaming(left: Option<u64>) -> (Self, UnboundedSender<Piece>) {
+    /// Creates a body, and the sender through which another task produces it. `length` is the body's length in bytes,
+    /// if that is known.
+    pub(crate) fn streaming(length: Option<u64>) -> (Self, UnboundedSender<Piece>) {
         let (sender, pieces) = mpsc::unbounded_channel();
-        (Self::Streaming { pieces, left }, sender)
+        (Self::Streaming { pieces, bytes_left: length }, sender)
     }
 
-    /// Returns the data that was already buffered, and then the error that ended the body. It pauses in between,
-    /// because a server that gets the error at once sends neither the earlier data nor the head.
-    pub(crate) fn broken(start: Bytes, error: BoxError) -> Self {
-        Self::Broken { start, paused: false, error: Some(error) }
+    /// Creates a body that yields the data that was already buffered, and then the error that ended the original body.
+    pub(crate) fn broken(data: Bytes, error: BoxError) -> Self {
+        Self::Broken { data, has_paused: false, error: Some(error) }
+    }
+
+    fn empty() -> Self {
+        Self::buffered(Bytes::new(), None)
     }
 
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self {
-            Self::Buffered { data, .. } | Self::Broken { start: data, .. } if !data.is_empty() => {
-                Poll::Ready(Some(Ok(Frame::data(std::mem::take(data)))))
-            }
-            Self::Buffered { trailers, .. } => {
+            Self::Buffered { data, trailers } => {
+                if !data.is_empty() {
+                    return Poll::Ready(Some(Ok(Frame::data(mem::take(data)))));
+                }
                 Poll::Ready(trailers.take().map(|trailers| Ok(Frame::trailers(*trailers))))
             }
-            Self::Streaming { pieces, left } => {
-                let frame = ready!(pieces.poll_recv(cx)).map(|Piece { frame, unread }| {
-                    drop(unread);
-                    frame
-                });
-                *self = match frame {
-                    Some(Ok(Some(frame))) => {
-                        let len = frame.data_ref().map_or(0, Bytes::len);
-                        *left = left.map(|left| left.saturating_sub(len as u64));
-                        return Poll::Ready(Some(Ok(frame)));
+            Self::Streaming { pieces, bytes_left } => match ready!(poll_stream(pieces, cx)) {
+                Ok(Some(frame)) => {
+                    if let Some(bytes_left) = bytes_left
+                        && let Some(data) = frame.data_ref()
+                    {
+                        *bytes_left = bytes_left.saturating_sub(data.len() as u64);
                     }
-                    Some(Ok(None)) => Self::buffered(Bytes::new(), None),
-                    Some(Err(error)) => Self::broken(Bytes::new(), error),
-                    None => Self::broken(Bytes::new(), "the runtime that produced this response has ended".into()),
-                };
-                self.poll_frame(cx)
+                    Poll::Ready(Some(Ok(frame)))
+                }
+                Ok(None) => {
+                    *self = Self::empty();
+                    Poll::Ready(None)
+                }
+                Err(error) => {
+                    *self = Self::broken(Bytes::new(), error);
+                    self.poll_frame(cx)
+                }
+            },
+            Self::Broken { data, has_paused, error } => {
+                if !data.is_empty() {
+                    return Poll::Ready(Some(Ok(Frame::data(mem::take(data)))));
+                }
+                // A server that gets the error at once sends neither the earlier data nor the response's head.
+                if !*has_paused {
+                    *has_paused = true;
+                    cx.waker().wake_by_ref();
+                    return Poll::Pending;
+                }
+                Poll::Ready(error.take().map(Err))
             }
-            Self::Broken { paused, .. } if !*paused => {
-                *paused = true;
-                cx.waker().wake_by_ref();
-                Poll::Pending
-            }
-            Self::Broken { error, .. } => Poll::Ready(error.take().map(Err)),
         }
     }
 
@@ -192,7 +214,7 @@ impl OwnBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Buffered { data, trailers: None } => SizeHint::with_exact(data.len() as u64),
-            Self::Streaming { left: Some(left), .. } => SizeHint::with_exact(*left),
+            Self::Streaming { bytes_left: Some(bytes_left), .. } => SizeHint::with_exact(*bytes_left),
             // With an exact size, a server would treat a broken body as complete. An HTTP/1.1 server would also send
             // `Content-Length`, and then no trailers.
             Self::Buffered { .. } | Self::Streaming { .. } | Self::Broken { .. } => SizeHint::new(),
@@ -200,16 +222,30 @@ impl OwnBody {
     }
 }
 
-/// A piece of a streamed body.
+/// A message from the task that produces a streamed body.
 pub(crate) struct Piece {
-    /// A frame, or `None` if the body is complete, or why it ends early.
+    /// The next frame, `None` if the body is complete, or the error that ends the body early.
     pub(crate) frame: Result<Option<Frame<Bytes>>, BoxError>,
-    /// The producer learns that the client has accepted this piece when the permit is released, which gives
-    /// backpressure.
+    /// A permit that is released when this piece is read. The producer waits for that, which applies backpressure.
     pub(crate) unread: Option<OwnedSemaphorePermit>,
 }
 
-/// Removes the marker of a replay from the trailers.
+/// Polls for the next frame of a streamed body, which is `None` if the body is complete.
+fn poll_stream(
+    pieces: &mut UnboundedReceiver<Piece>,
+    cx: &mut Context<'_>,
+) -> Poll<Result<Option<Frame<Bytes>>, BoxError>> {
+    // A producer announces the end of its body, so a closed channel must not pass for a complete body.
+    let Some(piece) = ready!(pieces.poll_recv(cx)) else {
+        return Poll::Ready(Err("the runtime that produced this response has ended".into()));
+    };
+
+    // Let the producer send its next piece.
+    drop(piece.unread);
+    Poll::Ready(piece.frame)
+}
+
+/// Removes the replay marker from a frame of trailers. A frame of data is returned unchanged.
 pub(crate) fn without_marker(mut frame: Frame<Bytes>) -> Frame<Bytes> {
     if let Some(trailers) = frame.trailers_mut() {
         remove_replay_marker(trailers);

@@ -1,7 +1,8 @@
-//! Erases the service and body types, so `guard` is compiled only once, in this crate.
+//! Erases the types of the inner service and its bodies, so that `guard` is compiled only once, in this crate.
 //!
-//! Apart from the service, its future and `Body`, an application compiles only this file again for each of its service
-//! types.
+//! The service wraps each guarded request in a [`ServiceExchange`], which `guard` uses as a `dyn Exchange`. The inner
+//! service's error and an unread response body travel back as [`Erased`] values. Apart from the service, its future and
+//! `Body`, an application compiles only this file again for each of its service types.
 
 use std::{
     any::Any,
@@ -20,35 +21,45 @@ use crate::layer::{
     guard::exchange::Exchange,
 };
 
-/// The exchange with any Tower service.
+/// One request's exchange with a Tower service of any type.
 pub(super) type BoxExchange = Pin<Box<dyn Exchange<ServiceError = Erased, ResponseBody = Erased> + Send>>;
 
 /// An error or an unread response body on its way through `guard`, back to the future that knows its type.
 pub(super) struct Erased(Box<dyn Any + Send>);
 
 impl Erased {
+    /// Returns the value that was erased. `T` must be its original type.
     pub(super) fn restore<T: 'static>(self) -> T {
         *self.0.downcast().expect("a service and its future have the same types of error and body")
     }
 }
 
 pin_project! {
-    /// The exchange with a service of type `S`. All its stages share one allocation.
+    /// One request's exchange with a service of type `S`.
+    ///
+    /// The exchange holds the request's body `B`, then the service's future `F`, and then the response's body `R`. All
+    /// three stages share one allocation.
     pub(super) struct ServiceExchange<S, F, B, R> {
         #[pin]
-        request: BodySlot<B>,
+        request_body: BodySlot<B>,
         #[pin]
         future: Option<F>,
         #[pin]
-        response: BodySlot<R>,
+        response_body: BodySlot<R>,
+        // `None` once the exchange has become a stream.
         service: Option<S>,
     }
 }
 
 impl<S, F, B, R> ServiceExchange<S, F, B, R> {
-    /// The service must be ready.
+    /// Creates the exchange for a request with this body. The service must be ready, because it is not polled again.
     pub(super) fn new(service: S, body: B) -> Self {
-        Self { request: BodySlot::new(Some(body)), future: None, response: BodySlot::new(None), service: Some(service) }
+        Self {
+            request_body: BodySlot::new(body),
+            future: None,
+            response_body: BodySlot::empty(),
+            service: Some(service),
+        }
     }
 }
 
@@ -64,38 +75,43 @@ where
 
     fn start(self: Pin<&mut Self>, request: Request<Option<OwnBody>>) {
         let mut this = self.project();
-        let (head, body) = request.into_parts();
-        let body = match body {
+        let (head, buffered_body) = request.into_parts();
+        let body = match buffered_body {
             Some(body) => Body::own(body),
-            None => Body::passed(this.request.take()),
+            None => Body::passed(this.request_body.take()),
         };
+
         let service = this.service.as_mut().expect("only `into_stream` drops the service");
-        this.future.set(Some(service.call(Request::from_parts(head, body))));
+        let future = service.call(Request::from_parts(head, body));
+        this.future.set(Some(future));
     }
 
     fn poll_response(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<response::Parts, Erased>> {
         let mut this = self.project();
-        let result = ready!(this.future.as_mut().as_pin_mut().expect("the service has been called").poll(cx));
+        let future = this.future.as_mut().as_pin_mut().expect("the service has been called");
+        let result = ready!(future.poll(cx));
         this.future.set(None);
-        Poll::Ready(match result {
+
+        match result {
             Ok(response) => {
                 let (head, body) = response.into_parts();
-                this.response.set(BodySlot::new(Some(body)));
-                Ok(head)
+                this.response_body.set(BodySlot::new(body));
+                Poll::Ready(Ok(head))
             }
-            Err(error) => Err(Erased(Box::new(error))),
-        })
+            Err(error) => Poll::Ready(Err(Erased(Box::new(error)))),
+        }
     }
 
     fn clear(self: Pin<&mut Self>) {
         let mut this = self.project();
-        this.request.set(BodySlot::new(None));
+        this.request_body.set(BodySlot::empty());
         this.future.set(None);
-        this.response.set(BodySlot::new(None));
+        this.response_body.set(BodySlot::empty());
     }
 
     fn take_body(self: Pin<&mut Self>) -> Erased {
-        Erased(Box::new(self.project().response.take()))
+        let body = self.project().response_body.take();
+        Erased(Box::new(body))
     }
 
     fn into_stream(mut self: Pin<Box<Self>>) -> BoxBody {
@@ -104,6 +120,7 @@ where
     }
 }
 
+/// Reads the response's body once the service has responded, and the request's body before that.
 impl<S, F, B, R> HttpBody for ServiceExchange<S, F, B, R>
 where
     B: HttpBody<Data = Bytes, Error: Into<BoxError>>,
@@ -114,26 +131,32 @@ where
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.project();
-        if this.response.get().is_some() { this.response.poll_frame(cx) } else { this.request.poll_frame(cx) }
+        if this.response_body.get().is_some() {
+            this.response_body.poll_frame(cx)
+        } else {
+            this.request_body.poll_frame(cx)
+        }
     }
 
     fn is_end_stream(&self) -> bool {
-        match self.response.get() {
+        match self.response_body.get() {
             Some(body) => body.is_end_stream(),
-            None => self.request.get().is_none_or(B::is_end_stream),
+            None => self.request_body.get().is_none_or(B::is_end_stream),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
-        match self.response.get() {
+        match self.response_body.get() {
             Some(body) => body.size_hint(),
-            None => self.request.get().map(B::size_hint).unwrap_or_default(),
+            None => self.request_body.get().map(B::size_hint).unwrap_or_default(),
         }
     }
 }
 
 pin_project! {
-    /// Holds a body, and pins it only when it is first polled. So an unread body can still be passed on by value.
+    /// Holds at most one body, and pins that body only when it is first polled.
+    ///
+    /// A pinned body can never move again, but the layer has to pass on by value a body that it has not read.
     struct BodySlot<B> {
         unread: Option<B>,
         #[pin]
@@ -142,25 +165,32 @@ pin_project! {
 }
 
 impl<B> BodySlot<B> {
-    fn new(body: Option<B>) -> Self {
-        Self { unread: body, pinned: None }
+    fn new(body: B) -> Self {
+        Self { unread: Some(body), pinned: None }
+    }
+
+    fn empty() -> Self {
+        Self { unread: None, pinned: None }
     }
 
     fn get(&self) -> Option<&B> {
         self.unread.as_ref().or(self.pinned.as_ref())
     }
 
+    /// Moves the body out of the slot. The body must not have been polled.
     fn take(self: Pin<&mut Self>) -> B {
         self.project().unread.take().expect("only an unread body is passed on")
     }
 }
 
 impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>>> BodySlot<B> {
+    /// Polls the body. An empty slot behaves like a body that has ended.
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let mut this = self.project();
         if this.unread.is_some() {
             this.pinned.set(this.unread.take());
         }
+
         match this.pinned.as_pin_mut() {
             Some(body) => body.poll_frame(cx).map_err(Into::into),
             None => Poll::Ready(None),
