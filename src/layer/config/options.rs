@@ -1,4 +1,7 @@
 //! The options of a layer as its setters have recorded them, before any default applies.
+//!
+//! Many defaults depend on the preset or the mode, which a later setter may choose. So an option that the user has not
+//! set stays empty here, and `resolve` fills it in.
 
 use std::time::Duration;
 
@@ -12,17 +15,19 @@ use crate::{
     run::{Function, Recovery},
 };
 
-/// Creates the recovery of a layer, which stores its responses by the rules of that layer.
+/// Creates a recovery from the layer's resolved rules, which decide how the recovery's response is stored.
 pub(crate) type RecoverBy = dyn Fn(Rules) -> Recovery + Send + Sync;
 
-/// Each field without a comment has the name of its setter.
+/// What the user has set on a layer. A field without a comment holds the value of the setter with the same name.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Options {
+    /// The options of the engine, which `Once` has too.
     pub(crate) run: RunOptions,
+    /// The preset, of which a layer has at most one.
     pub(crate) preset: Option<Preset>,
-    /// What was set before the preset, which may replace it.
+    /// The options that were set before the preset, which may replace them.
     pub(crate) before_preset: Replaceable,
-    /// What was set after the preset, or without one.
+    /// The options that were set after the preset, or on a layer without one. They override the preset.
     pub(crate) own: Replaceable,
     pub(crate) key_syntax: Option<KeySyntax>,
     pub(crate) require_key: bool,
@@ -32,5 +37,6 @@ pub(crate) struct Options {
     pub(crate) stream_grace_period: Option<Duration>,
     pub(crate) profile: Option<Profile>,
     pub(crate) rejection_response: Option<Function<Customize>>,
+    /// One entry for each call of `recover` or `recover_from`.
     pub(crate) recover: Vec<Function<RecoverBy>>,
 }

@@ -1,7 +1,8 @@
-//! Remembers the bodies of recent webhooks, to notice an ID that is used for two events.
+//! Remembers the bodies of recent webhooks, so that `warnings` can report an ID that is used for two events.
 //!
-//! The record cannot tell, because a webhook's fingerprint is constant. It has to be: the keys of steps depend on it,
-//! and some senders change the body when they redeliver.
+//! The stored record cannot reveal that, because the [fingerprint](../../../ARCHITECTURE.md#glossary) of a webhook does
+//! not include its body. Some senders change the body when they redeliver an event, and the keys of steps, which depend
+//! on the fingerprint, must stay the same.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -15,21 +16,43 @@ use crate::store::RecordId;
 
 const SLOTS: usize = 1024;
 
-/// A table of fixed size, which the first delivery allocates. Each slot has half a hash of an ID, and half a hash of
-/// its body. A newer delivery replaces an older one.
+/// The bits of a slot that hold the hash of an event's ID. The other bits hold the hash of its body.
+const ID_BITS: u64 = 0xFFFF_FFFF_0000_0000;
+
+/// A lock-free hash table of fixed size, in which a newer delivery replaces an older one with the same slot.
 #[derive(Debug, Default)]
 pub(super) struct RecentBodies {
     hasher: RandomState,
+    /// The first delivery allocates the slots, because most layers receive no webhooks.
     slots: OnceLock<Box<[AtomicU64]>>,
 }
 
+/// How a delivery compares with the last one that had the same ID.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Delivery {
+    /// The table has no delivery with this ID, or no longer has it.
+    New,
+    SameBody,
+    OtherBody,
+}
+
 impl RecentBodies {
-    /// Notes a delivery, and returns whether its ID has recently arrived with another body.
-    pub(super) fn differs(&self, id: &RecordId, body: &[u8]) -> bool {
+    /// Remembers a delivery, and compares it with the one that it replaces.
+    pub(super) fn insert(&self, id: &RecordId, body: &[u8]) -> Delivery {
+        let id_hash = self.hasher.hash_one(id);
+        let body_hash = self.hasher.hash_one(body);
+        // With both hashes in one word, a single atomic swap replaces the entry.
+        let entry = (id_hash & ID_BITS) | (body_hash >> 32);
+
         let slots = self.slots.get_or_init(|| (0..SLOTS).map(|_| AtomicU64::new(0)).collect());
-        let id = self.hasher.hash_one(id);
-        let new = (id >> 32 << 32) | (self.hasher.hash_one(body) >> 32);
-        let old = slots[id as usize % SLOTS].swap(new, Relaxed);
-        old >> 32 == new >> 32 && old != new
+        let previous = slots[id_hash as usize % SLOTS].swap(entry, Relaxed);
+
+        if previous == entry {
+            Delivery::SameBody
+        } else if (previous & ID_BITS) == (entry & ID_BITS) {
+            Delivery::OtherBody
+        } else {
+            Delivery::New
+        }
     }
 }

@@ -1,108 +1,186 @@
-//! Resolves options into rules. Precedence: the user, the preset, the mode, the default.
+//! Resolves a layer's options into the rules that its requests follow.
+//!
+//! Each value comes from the first of these that has one: the user, the preset, the mode and the default. For the
+//! options in [`Replaceable`], the preset also overrides what the user has set before it.
+//!
+//! `Shared` calls [`resolve`] after every setter. The engine's part is resolved by `crate::options`, as for a `Once`.
 
 use std::time::Duration;
 
-use http::{Method, header::SET_COOKIE};
+use http::{HeaderName, Method, header::SET_COOKIE};
 
 use crate::{
     key::{self, Profile},
     layer::config::{
         options::Options,
-        preset::{Changes, NeverReplay, Preset},
+        preset::{NeverReplay, Preset, PresetOptions, Replaceable},
         rules::Rules,
     },
     options::{self, RunOptions, Sender, SetUp},
     run::{Engine, Policy, Recovery},
 };
 
-/// The default time for which a response is held back until it is complete. It is well below common timeouts.
-const RESPONSE_TIME: Duration = Duration::from_secs(5);
-
-/// The longest time for which a stream waits for its client. In transactional mode, it also replaces
-/// [`RESPONSE_TIME`], because a response that streams has to commit first, and cannot be replayed.
-const LONGEST_PATIENCE: Duration = Duration::from_secs(30);
+const DEFAULT_METHODS: [Method; 2] = [Method::POST, Method::PATCH];
 
 /// The default limit of axum, so that adding the layer rejects no request that worked without it.
-const REQUEST_LIMIT: usize = 2 * 1024 * 1024;
+const DEFAULT_REQUEST_LIMIT: usize = 2 * 1024 * 1024;
 
-/// Returns the HTTP rules, the engine's policy, and the recovery function for partially completed work.
-pub(crate) fn resolve(options: &Options, engine: &Engine) -> (Rules, Policy, Option<Recovery>) {
-    let mut run = run_options(options);
-    let sender = changes(options).sender.unwrap_or(Sender::Client);
-    let policy = |run: &_| options::resolve(run, sender, &*engine.store, engine.transactions.is_some());
-    let rules = rules(options, engine, run.set_up, policy(&run).lease);
-    run.recover = options.recover.iter().map(|recover| (recover.0)(rules.clone())).reduce(Recovery::and);
-    (rules, policy(&run), run.recover)
+/// How long an incomplete response is buffered by default before it is streamed. This is well below common timeouts.
+const DEFAULT_RESPONSE_TIME: Duration = Duration::from_secs(5);
+
+/// How long a stream keeps running by default after its client has disconnected.
+const DEFAULT_STREAM_GRACE_PERIOD: Duration = Duration::from_secs(10 * 60);
+
+/// The longest time for which a stream waits for a client that has stopped reading.
+const MAX_STREAM_PATIENCE: Duration = Duration::from_secs(30);
+
+/// Everything that follows from a layer's options.
+pub(super) struct Resolved {
+    /// The rules for HTTP requests and responses.
+    pub(super) rules: Rules,
+    /// The rules for the engine.
+    pub(super) policy: Policy,
+    /// The layer's recovery functions for partially completed work, combined into one.
+    pub(super) recovery: Option<Recovery>,
 }
 
-/// Returns the run options of the user and the preset, except for the recovery.
+/// Resolves the options of a layer that uses this engine.
+pub(super) fn resolve(options: &Options, engine: &Engine) -> Resolved {
+    let mut run = run_options(options);
+    let sender = preset_options(options).sender.unwrap_or(Sender::Client);
+    let is_transactional = engine.transactions.is_some();
+
+    // The rules depend on the policy's lease, the recovery on the rules, and the rest of the policy on the recovery. So
+    // the policy is resolved twice.
+    let lease = options::resolve(&run, sender, &*engine.store, is_transactional).lease;
+    let rules = resolve_rules(options, engine, run.set_up, lease);
+    run.recover = options.recover.iter().map(|create| (create.0)(rules.clone())).reduce(Recovery::and);
+    let policy = options::resolve(&run, sender, &*engine.store, is_transactional);
+
+    Resolved { rules, policy, recovery: run.recover }
+}
+
+/// Combines the engine options of the user and the preset. The result does not include the layer's recovery.
 pub(crate) fn run_options(options: &Options) -> RunOptions {
-    let preset = changes(options);
+    let preset = preset_options(options);
+    // `None` is less than any duration, so this also works if only one of the two is set.
+    let raised_retention = options.before_preset.retention.max(preset.min_retention);
+
     RunOptions {
-        set_up: options.run.set_up.max(preset.set_up),
-        retention: options.own.retention.or(options.before_preset.retention.max(preset.least_retention)),
-        wait: options.run.wait.or(preset.wait),
+        set_up: options.run.set_up.max(preset.min_set_up),
+        retention: options.own.retention.or(raised_retention),
+        wait: options.run.wait.or(preset.default_wait),
         ..options.run.clone()
     }
 }
 
-fn rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Duration) -> Rules {
-    let own = &options.own;
-    let preset = changes(options);
-    let earlier = &options.before_preset;
-    let is_recommended = set_up >= SetUp::Recommended;
-    let by_rank = [own, &preset.replaced, earlier];
-    let says_where_key_is = by_rank.iter().find(|said| said.key_source.is_some() || said.key_headers.is_some());
+fn preset_options(options: &Options) -> PresetOptions {
+    options.preset.as_ref().map(Preset::options).unwrap_or_default()
+}
 
-    let fingerprint = by_rank.iter().find_map(|said| said.fingerprint.clone()).unwrap_or_default();
+fn resolve_rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Duration) -> Rules {
+    let preset = preset_options(options);
+    let after_preset = &options.own;
+    let before_preset = &options.before_preset;
+
+    // The first of these levels that has set an option decides its value.
+    let levels = [after_preset, &preset.replacements, before_preset];
+    let methods = levels.iter().find_map(|level| level.methods.clone());
+    let key_headers = levels.iter().find_map(|level| level.key_headers.clone());
+    let scope = levels.iter().find_map(|level| level.scope.clone());
+    let fingerprint = levels.iter().find_map(|level| level.fingerprint.clone());
+
+    // A level that names only headers also overrides the key source of a lower level.
+    let key_level = levels.iter().find(|level| level.key_source.is_some() || level.key_headers.is_some());
+    let key_source = key_level.and_then(|level| level.key_source.clone());
+
+    let earlier_outcome = if preset.ignores_earlier_outcome { None } else { before_preset.outcome.clone() };
+    let is_scope_replaced =
+        before_preset.scope.is_some() && preset.replacements.scope.is_some() && after_preset.scope.is_none();
+
+    let omitted_headers = OmittedHeaders::resolve(&levels);
     let is_encrypted = engine.store.fingerprint_keys().is_some_and(|keys| keys.current().is_some());
+    let stores_readable_cookies = !is_encrypted && !omitted_headers.names.contains(&SET_COOKIE);
 
-    let mut never_replay = vec![SET_COOKIE];
-    let mut wants_cookies = false;
-    for change in by_rank.iter().rev().flat_map(|said| &said.never_replay) {
-        match change {
-            NeverReplay::Also(names) => never_replay.extend_from_slice(names),
-            NeverReplay::Nothing => never_replay.clear(),
-            NeverReplay::ExceptCookies => {
-                never_replay.retain(|name| name != SET_COOKIE);
-                wants_cookies = true;
-            }
-        }
-    }
-    let keeps_default = |change: &_| matches!(change, NeverReplay::Also(names) if !names.contains(&SET_COOKIE));
-    let drops_cookies_by_default = by_rank.iter().flat_map(|said| &said.never_replay).all(keeps_default);
+    let is_recommended = set_up >= SetUp::Recommended;
+    let stream_patience = lease.min(MAX_STREAM_PATIENCE);
 
-    let stream_patience = lease.min(LONGEST_PATIENCE);
-    let response_time =
-        if engine.transactions.is_some() { stream_patience } else { stream_patience.min(RESPONSE_TIME) };
     Rules {
-        methods: by_rank.iter().find_map(|said| said.methods.clone()).unwrap_or(vec![Method::POST, Method::PATCH]),
-        key_headers: by_rank.iter().find_map(|said| said.key_headers.clone()).unwrap_or(key::HEADERS.to_vec()),
-        key_source: says_where_key_is.and_then(|said| said.key_source.clone()),
+        methods: methods.unwrap_or(DEFAULT_METHODS.to_vec()),
+        key_headers: key_headers.unwrap_or(key::HEADERS.to_vec()),
+        key_source,
         key_syntax: options.key_syntax.unwrap_or_default(),
         require_key: options.require_key || preset.require_key,
         guard_keyless: options.guard_keyless,
-        scope: by_rank.iter().find_map(|said| said.scope.clone()),
-        fingerprint,
+        scope,
+        fingerprint: fingerprint.unwrap_or_default(),
         is_encrypted,
-        request_limit: options.request_limit.or(preset.request_limit).unwrap_or(REQUEST_LIMIT),
-        response_time: options.response_time.unwrap_or(response_time),
+        request_limit: options.request_limit.or(preset.default_request_limit).unwrap_or(DEFAULT_REQUEST_LIMIT),
+        response_time: options.response_time.unwrap_or(default_response_time(engine, stream_patience)),
         stream_patience,
-        stream_grace_period: options.stream_grace_period.unwrap_or(Duration::from_secs(10 * 60)),
-        outcome: own.outcome.clone().or(earlier.outcome.clone().filter(|_| !preset.drops_outcome)),
+        stream_grace_period: options.stream_grace_period.unwrap_or(DEFAULT_STREAM_GRACE_PERIOD),
+        outcome: after_preset.outcome.clone().or(earlier_outcome),
         is_resumable: set_up >= SetUp::Resumable,
         is_recommended,
         allows_corrections: is_recommended && !preset.forbids_corrections,
+        never_replay: omitted_headers.names,
         profile: options.profile.unwrap_or(Profile::Default),
         rejection_response: options.rejection_response.clone(),
-        warns_of_replaced_scope: own.scope.is_none() && preset.replaced.scope.is_some() && earlier.scope.is_some(),
-        warns_of_cookies: !wants_cookies && !is_encrypted && !never_replay.contains(&SET_COOKIE),
-        warns_of_lost_cookies: drops_cookies_by_default,
-        never_replay,
         protocol: preset.protocol,
+        warns_of_replaced_scope: is_scope_replaced,
+        warns_of_cookies: stores_readable_cookies && !omitted_headers.preset_needs_cookies,
+        warns_of_lost_cookies: omitted_headers.omits_cookies_by_default,
     }
 }
 
-fn changes(options: &Options) -> Changes {
-    options.preset.as_ref().map(Preset::changes).unwrap_or_default()
+/// Returns how long an incomplete response is buffered before it is streamed, unless the user has set that time.
+fn default_response_time(engine: &Engine, stream_patience: Duration) -> Duration {
+    // Transactional mode buffers for longer, because a response that streams has to commit first, and cannot be
+    // replayed.
+    if engine.transactions.is_some() {
+        return stream_patience;
+    }
+    stream_patience.min(DEFAULT_RESPONSE_TIME)
+}
+
+/// The headers that a replay omits, and who has decided about `Set-Cookie`.
+struct OmittedHeaders {
+    names: Vec<HeaderName>,
+    /// Whether `Set-Cookie` is omitted only because that is the default, so the user may not know of it.
+    omits_cookies_by_default: bool,
+    /// Whether the preset replays cookies on purpose.
+    preset_needs_cookies: bool,
+}
+
+impl OmittedHeaders {
+    /// Applies the changes of all levels to the default list. `levels` starts with the highest precedence.
+    fn resolve(levels: &[&Replaceable]) -> Self {
+        let mut omitted = Self { names: vec![SET_COOKIE], omits_cookies_by_default: true, preset_needs_cookies: false };
+        for level in levels.iter().rev() {
+            for change in &level.never_replay {
+                omitted.apply(change);
+            }
+        }
+        omitted
+    }
+
+    fn apply(&mut self, change: &NeverReplay) {
+        match change {
+            NeverReplay::Also(names) => {
+                self.names.extend_from_slice(names);
+                if names.contains(&SET_COOKIE) {
+                    self.omits_cookies_by_default = false;
+                }
+            }
+            NeverReplay::Nothing => {
+                self.names.clear();
+                self.omits_cookies_by_default = false;
+            }
+            NeverReplay::ExceptCookies => {
+                self.names.retain(|name| name != SET_COOKIE);
+                self.omits_cookies_by_default = false;
+                self.preset_needs_cookies = true;
+            }
+        }
+    }
 }

@@ -1,114 +1,180 @@
-//! The stamp: an internal header on a form's stored response, used to handle resubmissions.
+//! The *stamp*: an internal header on a form's stored response, which is used to handle resubmissions.
 //!
-//! No client receives the stamp. It records when the response was created, the browser's cookies before the response
-//! changed them, and the form's action: its method and path. It is stored data, and `StoredResponse::to_response` keeps
-//! it, because a store wrapper may encode its result again.
+//! After a double click or the Back button, a browser sends a form's key again. The stamp records what the layer then
+//! has to know about the first submission. `guard` adds it before a response is stored, and removes it before a
+//! response is sent, so no client receives it. The header has two lines:
+//!
+//! 1. The time of the response in milliseconds since 1970. For each line of `Set-Cookie`, a space and a digest of that
+//!    cookie's values in the request follow.
+//! 2. The digest of the form's *action*, which is its method and path. Records of versions up to 0.1.12 lack this line.
+//!
+//! The stamp is stored data, so its format must not change. `StoredResponse::to_response` keeps it, because a store
+//! wrapper may encode its result again.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 
 use crate::{fingerprint::Digest, layer::request::fingerprinter::sent_uri, run::clock};
 
-/// The milliseconds since 1970, and then a digest for each line of `Set-Cookie`, with spaces between them. A second
-/// line has the digest of the action. Records of versions up to 0.1.12 lack that line.
 static STAMP: HeaderName = HeaderName::from_static("idempotent-form");
 
-/// How many milliseconds after a response the browser may still show the form and accept a second click. Going back and
-/// editing the form takes longer.
-const DOUBLE_CLICK: u64 = 2000;
+/// The number of hexadecimal digits of each digest in a stamp.
+const DIGEST_DIGITS: usize = 16;
 
-/// What the stamp needs of a form whose handler is running.
+/// A time that is so long ago that a response with this time never counts as recent.
+const NEVER_RECENT: u64 = 0;
+
+/// How long after a response the browser may still show the form and accept a second click. Going back and editing the
+/// form takes longer.
+const DOUBLE_CLICK_MILLIS: u64 = 2000;
+
+/// The parts of a form's request that the stamp needs after the handler has consumed that request.
 pub(crate) struct Submission {
-    /// Only `Cookie` and `Accept`.
+    /// The request's `Cookie` and `Accept` headers.
     headers: HeaderMap,
-    action: String,
+    action_digest: String,
 }
 
 impl Submission {
-    /// Returns a box, because the future of every guarded request has room for this value.
+    /// Copies the parts of a request. The result is boxed, because the future of every guarded request has room for it.
     pub(crate) fn of(request: &Parts) -> Box<Self> {
-        let lines = request.headers.iter().filter(|(name, _)| matches!(**name, header::COOKIE | header::ACCEPT));
-        let headers = lines.map(|(name, line)| (name.clone(), line.clone())).collect();
-        Box::new(Self { headers, action: action_digest(request) })
+        let headers = request
+            .headers
+            .iter()
+            .filter(|(name, _)| matches!(**name, header::COOKIE | header::ACCEPT))
+            .map(|(name, line)| (name.clone(), line.clone()))
+            .collect();
+        Box::new(Self { headers, action_digest: action_digest(request) })
     }
 
-    /// Adds the stamp to the response of the handler.
+    /// Adds the stamp to the headers of the handler's response.
     pub(crate) fn stamp(self, response: &mut HeaderMap) {
-        let Self { headers: request, action } = self;
-        // The time 0 is never recent.
-        let made = if is_navigation(&request) || response.contains_key(header::SET_COOKIE) { clock::now() } else { 0 };
-        let digests = response.get_all(header::SET_COOKIE).iter().map(|line| digest(&request, set_by(line).0));
-        let stamp = digests.fold(made.to_string(), |stamp, digest| stamp + " " + &digest);
-        response.insert(&STAMP, stamp.try_into().expect("it is printable"));
-        response.append(&STAMP, action.try_into().expect("it is printable"));
+        let needs_time = is_navigation(&self.headers) || response.contains_key(header::SET_COOKIE);
+        let time = if needs_time { clock::now() } else { NEVER_RECENT };
+
+        let mut first_line = time.to_string();
+        for line in response.get_all(header::SET_COOKIE) {
+            let cookie = Cookie::set_by(line);
+            first_line.push(' ');
+            first_line.push_str(&cookie_digest(&self.headers, cookie.name));
+        }
+
+        response.insert(&STAMP, first_line.try_into().expect("it is printable"));
+        response.append(&STAMP, self.action_digest.try_into().expect("it is printable"));
     }
 }
 
-/// Returns whether a response has a stamp. Each replay asks, and comparing a few names is cheaper than hashing one.
+/// Returns whether a request is a page navigation, as opposed to the request of a script.
+///
+/// A navigation discards the response to an earlier submission, whereas a script reads every response.
+pub(crate) fn is_navigation(request: &HeaderMap) -> bool {
+    let Some(accept) = request.get(header::ACCEPT) else { return false };
+    accept.to_str().is_ok_and(|types| types.contains("text/html"))
+}
+
+/// Returns whether a stamped response is so recent that another submission may be a second click.
+pub(crate) fn is_recent(response: &HeaderMap) -> bool {
+    let Some(time) = stamped_time(response) else { return false };
+    // The time may lie in the future, because the clock of another instance may be ahead.
+    clock::now().abs_diff(time) <= DOUBLE_CLICK_MILLIS
+}
+
+fn stamped_time(response: &HeaderMap) -> Option<u64> {
+    let first_line = response.get(&STAMP)?.to_str().ok()?;
+    let time = first_line.split(' ').next()?;
+    time.parse().ok()
+}
+
+/// Returns whether a stamped response is known to be for another method or path than `request`.
+///
+/// That is unknown for the response of a recovery or of an older version, which has no action.
+pub(crate) fn is_other_action(response: &HeaderMap, request: &Parts) -> bool {
+    let stamped_action = response.get_all(&STAMP).iter().nth(1);
+    stamped_action.is_some_and(|action| *action != action_digest(request))
+}
+
+/// Returns whether a response has a stamp.
 pub(crate) fn has_stamp(response: &HeaderMap) -> bool {
+    // This runs for each replay, and comparing a few names is cheaper than hashing one.
     response.keys().any(|name| *name == STAMP)
 }
 
-/// Removes the stamp from a response that is about to be sent. With the headers of a later request, it also removes
-/// each cookie that the browser has changed since the first one, because the replay would undo that change.
-pub(crate) fn remove_stamp(response: &mut HeaderMap, later: Option<&HeaderMap>) {
-    if let (Some(stamp), Some(request)) = (response.remove(&STAMP), later) {
-        drop_changed_cookies(response, &stamp, request);
+/// Removes the stamp from a response that is about to be sent.
+///
+/// For a replay, pass the headers of the `resubmission`. The response then also loses each cookie that has changed in
+/// the browser since the first submission, because the replay would undo that change.
+pub(crate) fn remove_stamp(response: &mut HeaderMap, resubmission: Option<&HeaderMap>) {
+    let Some(stamp) = response.remove(&STAMP) else { return };
+    if let Some(resubmission) = resubmission {
+        remove_changed_cookies(response, &stamp, resubmission);
     }
 }
 
-fn drop_changed_cookies(response: &mut HeaderMap, stamp: &HeaderValue, request: &HeaderMap) {
-    let lines = response.get_all(header::SET_COOKIE).iter().zip(stamp.to_str().unwrap_or_default().split(' ').skip(1));
-    let is_current = |(line, before): &(&HeaderValue, &str)| {
-        let (name, value) = set_by(line);
-        digest(request, name) == *before || values(request, name).eq([value])
-    };
-    let current = Vec::from_iter(lines.filter(is_current).map(|(line, _)| line.clone()));
+/// Removes each `Set-Cookie` that would overwrite a value which the browser has got since the first submission.
+fn remove_changed_cookies(response: &mut HeaderMap, stamp: &HeaderValue, resubmission: &HeaderMap) {
+    // The digests follow the time, in the order of the `Set-Cookie` lines.
+    let stamped_digests = stamp.to_str().unwrap_or_default().split(' ').skip(1);
+
+    let mut kept_lines = Vec::new();
+    for (line, stamped_digest) in response.get_all(header::SET_COOKIE).iter().zip(stamped_digests) {
+        let cookie = Cookie::set_by(line);
+        let is_unchanged = cookie_digest(resubmission, cookie.name) == stamped_digest;
+        let is_already_set = cookie_values(resubmission, cookie.name).eq([cookie.value]);
+        if is_unchanged || is_already_set {
+            kept_lines.push(line.clone());
+        }
+    }
+
     response.remove(header::SET_COOKIE);
-    for line in current {
+    for line in kept_lines {
         response.append(header::SET_COOKIE, line);
     }
 }
 
-/// Returns whether a request is a page navigation. A navigation discards the response to an earlier submission, whereas
-/// a script reads every response.
-pub(crate) fn is_navigation(request: &HeaderMap) -> bool {
-    request.get(header::ACCEPT).and_then(|types| types.to_str().ok()).is_some_and(|types| types.contains("text/html"))
-}
-
-/// Returns whether a stamped response is recent enough for a second click.
-pub(crate) fn is_recent(response: &HeaderMap) -> bool {
-    let made = response.get(&STAMP).and_then(|stamp| stamp.to_str().ok()?.split(' ').next()?.parse().ok());
-    // The clock of another instance may be ahead.
-    made.is_some_and(|made| clock::now().abs_diff(made) <= DOUBLE_CLICK)
-}
-
-/// Returns whether a response is known to be for another method or path than this request. The response of a recovery
-/// or of an older version has no action.
-pub(crate) fn is_other_action(response: &HeaderMap, request: &Parts) -> bool {
-    response.get_all(&STAMP).iter().nth(1).is_some_and(|action| *action != action_digest(request))
-}
-
-/// Omits the query, which can change between two clicks, as the values can.
+/// Returns the digest of a request's method and path. The query is left out, because it can change between two clicks,
+/// as the form's values can.
 fn action_digest(request: &Parts) -> String {
-    Digest::of_two(request.method.as_str().as_bytes(), sent_uri(request).path().as_bytes()).digits(16)
+    let method = request.method.as_str();
+    let path = sent_uri(request).path();
+    Digest::of_two(method.as_bytes(), path.as_bytes()).digits(DIGEST_DIGITS)
 }
 
-/// Returns the name and the value of the cookie in a line of `Set-Cookie`.
-fn set_by(line: &HeaderValue) -> (&[u8], &[u8]) {
-    pair(line.as_bytes().split(|byte| *byte == b';').next().unwrap_or_default())
-}
-
-fn pair(cookie: &[u8]) -> (&[u8], &[u8]) {
-    let mut halves = cookie.splitn(2, |byte| *byte == b'=').map(<[u8]>::trim_ascii);
-    (halves.next().unwrap_or_default(), halves.next().unwrap_or_default())
+/// Returns the digest of all values that a request has for the cookie `name`.
+fn cookie_digest(request: &HeaderMap, name: &[u8]) -> String {
+    let mut values = Vec::new();
+    for value in cookie_values(request, name) {
+        values.extend(value.iter().chain(b";"));
+    }
+    Digest::of(&values).digits(DIGEST_DIGITS)
 }
 
 /// Returns the values of the cookies with this name, of which a request has several if their paths differ.
-fn values<'a>(request: &'a HeaderMap, name: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
-    let cookies = request.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    cookies.map(pair).filter(move |(other, _)| *other == name).map(|(_, value)| value)
+fn cookie_values<'a>(request: &'a HeaderMap, name: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+    request
+        .get_all(header::COOKIE)
+        .iter()
+        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'))
+        .map(Cookie::parse)
+        .filter(move |cookie| cookie.name == name)
+        .map(|cookie| cookie.value)
 }
 
-fn digest(request: &HeaderMap, name: &[u8]) -> String {
-    Digest::of(&Vec::from_iter(values(request, name).flat_map(|value| value.iter().chain(b";")).copied())).digits(16)
+struct Cookie<'a> {
+    name: &'a [u8],
+    value: &'a [u8],
+}
+
+impl<'a> Cookie<'a> {
+    /// Parses `name=value`. Without a `=`, the value is empty.
+    fn parse(pair: &'a [u8]) -> Self {
+        let mut halves = pair.splitn(2, |byte| *byte == b'=');
+        let name = halves.next().unwrap_or_default().trim_ascii();
+        let value = halves.next().unwrap_or_default().trim_ascii();
+        Self { name, value }
+    }
+
+    /// Parses a line of `Set-Cookie`, and ignores the attributes that follow the cookie.
+    fn set_by(line: &'a HeaderValue) -> Self {
+        let pair = line.as_bytes().split(|byte| *byte == b';').next().unwrap_or_default();
+        Self::parse(pair)
+    }
 }

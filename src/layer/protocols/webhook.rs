@@ -1,4 +1,7 @@
-//! The sync and async functions that verify the signature of a webhook.
+//! Calls the user's function that verifies the signature of a webhook.
+//!
+//! `guard` does so after it has read the body, and before it accesses the store. A forged delivery can therefore
+//! neither use up an event's ID nor read a stored response.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -13,6 +16,7 @@ pub(crate) const UNCHECKED: Rejection = Rejection::Custom {
     detail: "The signature cannot be checked right now, so the delivery was not executed. Send it again later.",
 };
 
+/// The `verify` function that was passed to `webhook` or `webhook_async`.
 #[derive(Debug, Clone)]
 pub(crate) enum Verifier {
     Sync(Function<SyncCheck>),
@@ -23,7 +27,7 @@ type SyncCheck = dyn Fn(&Parts, &Bytes) -> bool + Send + Sync;
 type AsyncCheck = dyn Fn(Parts, Bytes) -> BoxFuture<'static, Result<bool, BoxError>> + Send + Sync;
 
 impl Verifier {
-    /// Returns whether the signature is valid.
+    /// Returns whether the signature of a delivery is valid. Fails if an async function cannot check it right now.
     pub(crate) async fn check(&self, head: &Parts, body: &Bytes) -> Result<bool, BoxError> {
         match self {
             Self::Sync(verify) => Ok((verify.0)(head, body)),

@@ -1,7 +1,12 @@
-//! The kinds of scope functions, which identify the caller of a request.
+//! The kinds of functions that find a request's [scope](../../../ARCHITECTURE.md#glossary), and so identify its caller.
+//!
+//! A function that only looks at the request's head is called when the key is read. Every other kind has to be awaited,
+//! or needs an actix-web request. It therefore runs earlier, and leaves a [`CallerScope`] in the request's extensions.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+#[cfg(feature = "actix-web")]
+use futures_util::future::LocalBoxFuture;
 use http::{Extensions, Response, request::Parts};
 use http_body::Body as HttpBody;
 use http_body_util::{BodyExt, combinators::UnsyncBoxBody};
@@ -11,29 +16,34 @@ use crate::{key::Scope, reject::Rejection, run::Function};
 /// The scope function of a layer.
 #[derive(Debug, Clone)]
 pub(crate) enum ScopeSource {
-    Head(Function<OfHead>),
+    /// A synchronous function of the request's head, as set by `scope`.
+    Head(Function<ScopeOfHead>),
+    /// An async function or an axum extractor, as set by `scope_async` or `scope_from`.
     Async(Function<Authenticate>),
+    /// A synchronous function of an actix-web request, as set by `actix_scope`.
     #[cfg(feature = "actix-web")]
-    ActixRequest(Function<OfRequest>),
+    ActixRequest(Function<ScopeOfActixRequest>),
+    /// An actix-web extractor, as set by `actix_scope_from`.
     #[cfg(feature = "actix-web")]
-    ActixExtractor(Function<Extract>),
+    ActixExtractor(Function<ExtractActixScope>),
 }
 
-type OfHead = dyn Fn(&Parts) -> Option<Scope> + Send + Sync;
+type ScopeOfHead = dyn Fn(&Parts) -> Option<Scope> + Send + Sync;
 
-/// Gets a copy of the head. Returns the scope and the extensions that the request gets, or the application's rejection.
-type Authenticate = dyn Fn(Parts) -> BoxFuture<'static, Authenticated> + Send + Sync;
-type Authenticated = Result<(Scope, Extensions), Response<UnsyncBoxBody<Bytes, ()>>>;
+/// Authenticates a caller, given a copy of the request's head.
+type Authenticate = dyn Fn(Parts) -> BoxFuture<'static, Authentication> + Send + Sync;
+
+/// The caller's scope and the extensions to add to the request, or the application's rejection.
+type Authentication = Result<(Scope, Extensions), Response<UnsyncBoxBody<Bytes, ()>>>;
 
 #[cfg(feature = "actix-web")]
-type OfRequest = dyn Fn(&actix_web::HttpRequest) -> Option<Scope> + Send + Sync;
+type ScopeOfActixRequest = dyn Fn(&actix_web::HttpRequest) -> Option<Scope> + Send + Sync;
 
 #[cfg(feature = "actix-web")]
-type Extract = dyn Fn(&actix_web::HttpRequest) -> futures_util::future::LocalBoxFuture<'static, actix_web::Result<Scope>>
-    + Send
-    + Sync;
+type ExtractActixScope =
+    dyn Fn(&actix_web::HttpRequest) -> LocalBoxFuture<'static, actix_web::Result<Scope>> + Send + Sync;
 
-/// In the extensions of a request, what a scope function has returned before the body was read.
+/// A request extension with the result of a scope function that has run before the key is read.
 #[derive(Clone)]
 pub(crate) struct CallerScope(pub(crate) Scope);
 
@@ -50,18 +60,23 @@ impl ScopeSource {
         }
     }
 
-    /// Returns the scope of a request. An async function has run before.
-    pub(crate) fn of(&self, head: &Parts) -> Result<Scope, Rejection> {
+    /// Returns the scope of a request, or rejects the request if its caller is unknown.
+    pub(crate) fn scope_of(&self, head: &Parts) -> Result<Scope, Rejection> {
         let scope = match self {
-            Self::Head(scope) => (scope.0)(head),
+            Self::Head(function) => (function.0)(head),
+            // Every other kind of function has already run.
             _ => head.extensions.get::<CallerScope>().map(|caller| caller.0.clone()),
         };
-        // An empty scope identifies no caller.
-        scope.filter(|scope| !scope.is_empty()).ok_or(Rejection::UnknownCaller)
+
+        // An empty scope identifies no caller, and is reserved for layers without a scope function.
+        match scope {
+            Some(scope) if !scope.is_empty() => Ok(scope),
+            _ => Err(Rejection::UnknownCaller),
+        }
     }
 }
 
-/// Erases the body type of the application's rejection.
+/// Erases the body type of the response with which an async scope function rejects a caller.
 pub(crate) fn erase_body<B>(rejection: Response<B>) -> Response<UnsyncBoxBody<Bytes, ()>>
 where
     B: HttpBody<Data = Bytes> + Send + 'static,

@@ -1,130 +1,181 @@
-//! Parses the status that gRPC-Web and Connect streams send in their last frame.
+//! Reads the status that gRPC-Web and Connect streams send in the last frame of their body.
+//!
+//! Such a body is a sequence of frames. Each frame has one byte of flags, four bytes of length, and its content. A flag
+//! marks the last frame, which takes the place of HTTP trailers. The layer feeds a response's body to a [`LastFrame`],
+//! and then classifies the response by the resulting [`Trailers`].
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::Value;
 
-use super::{END_OF_STREAM, STATUS, UNKNOWN, Wire, connect_code};
+use super::{END_OF_STREAM_FLAG, GRPC_STATUS, Wire, code};
 
 /// The flag of the frame with the trailers of gRPC-Web.
-const TRAILERS: u8 = 0x80;
-/// A frame begins with its flags and four bytes of length.
-const PREFIX: usize = 5;
+const TRAILERS_FLAG: u8 = 0x80;
 
-/// Follows the frames of a body. It keeps only the last one, so a stream may have any length.
-pub(crate) struct LastFrame {
-    wire: Wire,
-    /// The prefix that is being read, or all of the last frame so far.
-    frame: Vec<u8>,
-    /// How many bytes of a message are still to come.
-    message_left: usize,
-    /// The bits of base64 that fill no byte yet, and their number.
-    bits: (u16, u8),
-}
+/// The number of bytes before the content of a frame.
+const PREFIX_LEN: usize = 5;
 
-/// The trailers of a response, wherever it has them.
+/// The trailers of a response, which may follow its body or be in its last frame.
 pub(crate) struct Trailers {
-    /// Those that follow the body.
+    /// The HTTP trailers, which follow the body.
     pub(crate) sent: Option<Box<HeaderMap>>,
+    /// The content of the body's last frame, converted to gRPC trailers.
     in_body: Option<Box<HeaderMap>>,
 }
 
+impl Trailers {
+    /// Combines the HTTP trailers with those of `last_frame`, which must have read the whole body.
+    pub(crate) fn new(sent: Option<Box<HeaderMap>>, last_frame: Option<LastFrame>) -> Self {
+        let in_body = last_frame.and_then(LastFrame::into_trailers).map(Box::new);
+        Self { sent, in_body }
+    }
+
+    /// Returns the trailers of a response whose whole body is buffered.
+    pub(crate) fn of_whole(headers: &HeaderMap, body: &[u8], sent: Option<Box<HeaderMap>>) -> Self {
+        let Some(mut last_frame) = LastFrame::expect(headers) else {
+            return Self { sent, in_body: None };
+        };
+        last_frame.push(body);
+        Self::new(sent, Some(last_frame))
+    }
+
+    /// Returns the trailers by which the response is classified. Those in the body take precedence.
+    pub(crate) fn as_deref(&self) -> Option<&HeaderMap> {
+        self.in_body.as_deref().or(self.sent.as_deref())
+    }
+}
+
+/// An incremental parser that skips the messages of a body and keeps only its last frame, so a stream may have any
+/// length.
+pub(crate) struct LastFrame {
+    /// The decoder for a body in base64.
+    base64: Option<Base64Decoder>,
+    /// The incomplete prefix of the next frame, or as much of the last frame as has arrived.
+    frame: Vec<u8>,
+    /// How many bytes of the current message are still to be skipped.
+    bytes_to_skip: usize,
+}
+
 impl LastFrame {
-    /// Returns `None` if a response with these headers has no status in its body.
+    /// Creates a parser for the response with these headers, or returns `None` if its format has no such last frame.
     pub(crate) fn expect(headers: &HeaderMap) -> Option<Self> {
-        let wire = Wire::of(headers);
-        (!matches!(wire, Wire::Grpc | Wire::Plain)).then(|| Self {
-            wire,
-            frame: Vec::new(),
-            message_left: 0,
-            bits: (0, 0),
-        })
+        let base64 = match Wire::of(headers) {
+            Wire::Grpc | Wire::ConnectUnary => return None,
+            Wire::Web | Wire::WebJson | Wire::ConnectStream | Wire::ConnectStreamJson => None,
+            Wire::WebText => Some(Base64Decoder::default()),
+        };
+        Some(Self { base64, frame: Vec::new(), bytes_to_skip: 0 })
     }
 
-    /// Reads the next piece of the body.
+    /// Reads the next piece of the body, which may end anywhere within a frame.
     pub(crate) fn push(&mut self, piece: &[u8]) {
-        let decoded = (self.wire == Wire::WebText).then(|| self.decode(piece));
-        let mut piece = decoded.as_deref().unwrap_or(piece);
-        while !piece.is_empty() {
-            if self.message_left > 0 {
-                let skipped = self.message_left.min(piece.len());
-                self.message_left -= skipped;
-                piece = &piece[skipped..];
-            } else if self.frame.len() >= PREFIX {
-                return self.frame.extend_from_slice(piece);
+        match &mut self.base64 {
+            Some(decoder) => {
+                let decoded = decoder.decode(piece);
+                self.read_frames(&decoded);
+            }
+            None => self.read_frames(piece),
+        }
+    }
+
+    fn read_frames(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            if self.bytes_to_skip > 0 {
+                let skipped = self.bytes_to_skip.min(bytes.len());
+                self.bytes_to_skip -= skipped;
+                bytes = &bytes[skipped..];
+            } else if self.frame.len() < PREFIX_LEN {
+                self.read_prefix_byte(bytes[0]);
+                bytes = &bytes[1..];
             } else {
-                self.frame.push(piece[0]);
-                piece = &piece[1..];
-                if let [flags, a, b, c, d] = self.frame[..]
-                    && flags & (TRAILERS | END_OF_STREAM) == 0
-                {
-                    self.message_left = u32::from_be_bytes([a, b, c, d]) as usize;
-                    self.frame.clear();
-                }
+                // Only the prefix of the last frame is kept, so the rest of the body is that frame's content.
+                self.frame.extend_from_slice(bytes);
+                return;
             }
         }
     }
 
-    /// Each frame may have padding of its own.
-    fn decode(&mut self, text: &[u8]) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(text.len());
-        let (bits, number) = &mut self.bits;
-        for letter in text {
-            let value = match letter {
-                b'A'..=b'Z' => letter - b'A',
-                b'a'..=b'z' => letter - b'a' + 26,
-                b'0'..=b'9' => letter - b'0' + 52,
-                b'+' => 62,
-                b'/' => 63,
-                _ => {
-                    *number = if *letter == b'=' { 0 } else { *number };
-                    continue;
-                }
-            };
-            *bits = *bits << 6 | u16::from(value);
-            *number += 6;
-            if *number >= 8 {
-                *number -= 8;
-                bytes.push((*bits >> *number) as u8);
-            }
+    /// Reads one byte of a prefix. If that completes the prefix of a message, starts to skip the message.
+    fn read_prefix_byte(&mut self, byte: u8) {
+        self.frame.push(byte);
+        let Some(&[flags, length @ ..]) = self.frame.first_chunk::<PREFIX_LEN>() else { return };
+
+        let is_last_frame = flags & (TRAILERS_FLAG | END_OF_STREAM_FLAG) != 0;
+        if !is_last_frame {
+            self.bytes_to_skip = u32::from_be_bytes(length) as usize;
+            self.frame.clear();
         }
-        bytes
     }
 
-    /// Returns what the frame says, as the trailers of gRPC. A compressed frame cannot be read.
+    /// Converts the last frame to gRPC trailers. Returns `None` if the body has no last frame that can be read.
     fn into_trailers(self) -> Option<HeaderMap> {
-        let content = self.frame.get(PREFIX..)?;
-        match self.frame[0] {
-            TRAILERS => {
-                let field = |line: &[u8]| {
-                    let (name, value) = line.split_at(line.iter().position(|byte| *byte == b':')?);
-                    Some((HeaderName::from_bytes(name).ok()?, HeaderValue::from_bytes(value[1..].trim_ascii()).ok()?))
-                };
-                Some(content.split(|byte| *byte == b'\n').filter_map(field).collect())
-            }
-            END_OF_STREAM => {
-                let end = serde_json::from_slice::<Value>(content).ok()?;
-                let error = end.get("error").filter(|error| !error.is_null())?;
-                Some(HeaderMap::from_iter([(STATUS.clone(), connect_code(error).unwrap_or(UNKNOWN).into())]))
-            }
+        let (&[flags, ..], content) = self.frame.split_first_chunk::<PREFIX_LEN>()?;
+        match flags {
+            TRAILERS_FLAG => Some(parse_web_trailers(content)),
+            END_OF_STREAM_FLAG => parse_connect_error(content),
+            // A compressed frame has a further flag, and cannot be read.
             _ => None,
         }
     }
 }
 
-impl Trailers {
-    pub(crate) fn new(sent: Option<Box<HeaderMap>>, last: Option<LastFrame>) -> Self {
-        Self { sent, in_body: last.and_then(LastFrame::into_trailers).map(Box::new) }
-    }
+/// Parses the trailers of gRPC-Web, which look like HTTP/1 headers. Malformed lines are skipped.
+fn parse_web_trailers(content: &[u8]) -> HeaderMap {
+    content.split(|byte| *byte == b'\n').filter_map(parse_trailer_line).collect()
+}
 
-    /// Like `new`, for a body that is complete.
-    pub(crate) fn of_whole(headers: &HeaderMap, body: &[u8], sent: Option<Box<HeaderMap>>) -> Self {
-        let Some(mut last) = LastFrame::expect(headers) else { return Self { sent, in_body: None } };
-        last.push(body);
-        Self::new(sent, Some(last))
-    }
+fn parse_trailer_line(line: &[u8]) -> Option<(HeaderName, HeaderValue)> {
+    let colon = line.iter().position(|byte| *byte == b':')?;
+    let name = HeaderName::from_bytes(&line[..colon]).ok()?;
+    let value = HeaderValue::from_bytes(line[colon + 1..].trim_ascii()).ok()?;
+    Some((name, value))
+}
 
-    /// Returns the fields by which the response is classified.
-    pub(crate) fn as_deref(&self) -> Option<&HeaderMap> {
-        self.in_body.as_deref().or(self.sent.as_deref())
+/// Converts the JSON that ends a Connect stream to a `grpc-status`. Returns `None` unless the JSON reports an error.
+fn parse_connect_error(content: &[u8]) -> Option<HeaderMap> {
+    let end_of_stream: Value = serde_json::from_slice(content).ok()?;
+    let error = &end_of_stream["error"];
+    if error.is_null() {
+        return None;
+    }
+    let code = code::from_connect_error(error).unwrap_or(code::UNKNOWN);
+    Some(HeaderMap::from_iter([(GRPC_STATUS.clone(), code.into())]))
+}
+
+/// Decodes base64 that arrives in pieces, and that may have padding after each frame.
+#[derive(Default)]
+struct Base64Decoder {
+    /// The most recent bits, of which the lowest `pending_bits` do not fill a byte yet.
+    buffer: u16,
+    pending_bits: u8,
+}
+
+impl Base64Decoder {
+    /// Decodes the next piece of text, and skips any character that is not base64.
+    fn decode(&mut self, text: &[u8]) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(text.len());
+        for &character in text {
+            let value = match character {
+                b'A'..=b'Z' => character - b'A',
+                b'a'..=b'z' => character - b'a' + 26,
+                b'0'..=b'9' => character - b'0' + 52,
+                b'+' => 62,
+                b'/' => 63,
+                b'=' => {
+                    // The bits before the padding only fill up the last character, and belong to no byte.
+                    self.pending_bits = 0;
+                    continue;
+                }
+                _ => continue,
+            };
+
+            self.buffer = (self.buffer << 6) | u16::from(value);
+            self.pending_bits += 6;
+            if self.pending_bits >= 8 {
+                self.pending_bits -= 8;
+                bytes.push((self.buffer >> self.pending_bits) as u8);
+            }
+        }
+        bytes
     }
 }

@@ -1,55 +1,83 @@
 //! Finds the bytes of a gzip body that depend on the time of its compression (RFC 1952, section 2.3.1).
+//!
+//! A client that compresses its request again for a retry may write a new time into the gzip header. `semantic` hashes
+//! these bytes as zeros, so the retry keeps its [fingerprint](../../../../ARCHITECTURE.md#glossary), although the body
+//! is never decompressed.
 
 use std::ops::Range;
 
 use http::{HeaderMap, header};
 
-/// The two bytes that identify gzip, and the only compression method.
-const MAGIC: &[u8] = &[0x1f, 0x8b, 8];
-const FLAGS: usize = 3;
-const TIME: Range<usize> = 4..8;
-/// The length of a header without its optional fields.
-const FIXED: usize = 10;
+/// The start of a gzip header: the two bytes that identify gzip, and the only compression method.
+const MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 
+// The layout of a gzip header.
+const FLAGS_INDEX: usize = 3;
+const TIME_RANGE: Range<usize> = 4..8;
+const FIXED_HEADER_LEN: usize = 10;
+const CHECKSUM_LEN: usize = 2;
+
+// The flags that announce the optional fields of a gzip header.
 const HAS_CHECKSUM: u8 = 2;
 const HAS_EXTRA: u8 = 4;
 const HAS_NAME: u8 = 8;
 const HAS_COMMENT: u8 = 16;
 
-/// The length of the prefix of a gRPC message, which says whether the message is compressed, and how long it is.
-const PREFIX: usize = 5;
+// A gRPC message has a prefix, which consists of one of these two flags and four bytes of length.
+const GRPC_UNCOMPRESSED: u8 = 0;
+const GRPC_COMPRESSED: u8 = 1;
+const GRPC_PREFIX_LEN: usize = 5;
 
-/// Returns the positions of each time, and of each checksum that covers one, in ascending order. Returns `None` unless
-/// the request declares gzip as its encoding, because the time in an uploaded file is a part of that file.
-// Each request asks, so the first byte decides for nearly all of them.
+/// Returns the positions of each time in a body, and of each checksum that covers one, in ascending order.
+///
+/// Returns `None` unless the request declares gzip as its encoding, because the time in an uploaded gzip file is a part
+/// of that file.
 #[inline]
-pub(super) fn times(headers: &HeaderMap, body: &[u8]) -> Option<Vec<Range<usize>>> {
-    match body.first()? {
-        0x1f => in_content(headers, body),
-        0 | 1 => in_messages(headers, body),
-        _ => None,
+pub(super) fn time_ranges(headers: &HeaderMap, body: &[u8]) -> Option<Vec<Range<usize>>> {
+    // The first byte rules out nearly all bodies, without looking up a header.
+    let first_byte = *body.first()?;
+    if first_byte == MAGIC[0] {
+        time_ranges_in_content(headers, body)
+    } else if matches!(first_byte, GRPC_UNCOMPRESSED | GRPC_COMPRESSED) {
+        time_ranges_in_grpc_messages(headers, body)
+    } else {
+        None
     }
 }
 
-fn in_content(headers: &HeaderMap, body: &[u8]) -> Option<Vec<Range<usize>>> {
+/// Returns the time ranges of a body that is compressed as a whole.
+fn time_ranges_in_content(headers: &HeaderMap, body: &[u8]) -> Option<Vec<Range<usize>>> {
     // The last coding is the outermost one (RFC 9110, section 8.4).
-    let line = headers.get_all(header::CONTENT_ENCODING).iter().next_back()?;
-    let coding = line.as_bytes().rsplit(|byte| *byte == b',').next()?;
-    is_gzip(coding).then(|| in_header(body, 0))?.map(Iterator::collect)
+    let last_line = headers.get_all(header::CONTENT_ENCODING).iter().next_back()?;
+    let last_coding = last_line.as_bytes().rsplit(|byte| *byte == b',').next()?;
+    if !is_gzip(last_coding) {
+        return None;
+    }
+
+    let mut ranges = Vec::new();
+    GzipHeader::parse(body)?.append_time_ranges(0, &mut ranges);
+    Some(ranges)
 }
 
-/// gRPC compresses each message by itself, and may leave small ones as they are.
-fn in_messages(headers: &HeaderMap, body: &[u8]) -> Option<Vec<Range<usize>>> {
-    let mut times = Vec::new();
+/// Returns the time ranges of a gRPC body. gRPC compresses each message by itself, and may skip small ones.
+fn time_ranges_in_grpc_messages(headers: &HeaderMap, body: &[u8]) -> Option<Vec<Range<usize>>> {
+    let mut ranges = Vec::new();
     let mut rest = body;
-    while let Some(([is_compressed, length @ ..], behind)) = rest.split_first_chunk::<PREFIX>() {
-        let (message, next) = behind.split_at_checked(u32::from_be_bytes(*length).try_into().ok()?)?;
-        if *is_compressed == 1 {
-            times.extend(in_header(message, body.len() - behind.len())?);
+    while let Some((&[flag, length @ ..], after_prefix)) = rest.split_first_chunk::<GRPC_PREFIX_LEN>() {
+        let length = usize::try_from(u32::from_be_bytes(length)).ok()?;
+        let (message, after_message) = after_prefix.split_at_checked(length)?;
+        if flag == GRPC_COMPRESSED {
+            let message_start = body.len() - after_prefix.len();
+            GzipHeader::parse(message)?.append_time_ranges(message_start, &mut ranges);
         }
-        rest = next;
+        rest = after_message;
     }
-    (!times.is_empty() && is_gzip(headers.get("grpc-encoding")?.as_bytes())).then_some(times)
+    if ranges.is_empty() {
+        return None;
+    }
+
+    let coding = headers.get("grpc-encoding")?;
+    is_gzip(coding.as_bytes()).then_some(ranges)
 }
 
 fn is_gzip(coding: &[u8]) -> bool {
@@ -57,20 +85,57 @@ fn is_gzip(coding: &[u8]) -> bool {
     coding.eq_ignore_ascii_case(b"gzip") || coding.eq_ignore_ascii_case(b"x-gzip")
 }
 
-/// Reads the header of the compressed data that begins at `start` in the body. Returns `None` if it is malformed.
-fn in_header(data: &[u8], start: usize) -> Option<impl Iterator<Item = Range<usize>>> {
-    let (fixed, mut rest) = data.split_first_chunk::<FIXED>().filter(|(fixed, _)| fixed.starts_with(MAGIC))?;
-    let has = |flag: u8| fixed[FLAGS] & flag != 0;
-    if has(HAS_EXTRA) {
-        let (length, extra) = rest.split_first_chunk()?;
-        rest = extra.get(usize::from(u16::from_le_bytes(*length))..)?;
+/// A well-formed gzip header.
+struct GzipHeader {
+    /// The position of the header's optional checksum, which changes with the time.
+    checksum_start: Option<usize>,
+}
+
+impl GzipHeader {
+    /// Parses the header at the start of compressed data. Returns `None` if it is malformed or incomplete.
+    fn parse(data: &[u8]) -> Option<Self> {
+        let (fixed, mut rest) = data.split_first_chunk::<FIXED_HEADER_LEN>()?;
+        if !fixed.starts_with(&MAGIC) {
+            return None;
+        }
+        let has_flag = |flag: u8| fixed[FLAGS_INDEX] & flag != 0;
+
+        // The checksum follows the other optional fields.
+        if has_flag(HAS_EXTRA) {
+            let (length, after_length) = rest.split_first_chunk()?;
+            let length = usize::from(u16::from_le_bytes(*length));
+            rest = after_length.get(length..)?;
+        }
+        if has_flag(HAS_NAME) {
+            rest = skip_zero_terminated(rest)?;
+        }
+        if has_flag(HAS_COMMENT) {
+            rest = skip_zero_terminated(rest)?;
+        }
+
+        if !has_flag(HAS_CHECKSUM) {
+            return Some(Self { checksum_start: None });
+        }
+        if rest.len() < CHECKSUM_LEN {
+            return None;
+        }
+        Some(Self { checksum_start: Some(data.len() - rest.len()) })
     }
-    for _ in [HAS_NAME, HAS_COMMENT].into_iter().filter(|flag| has(*flag)) {
-        rest = &rest[rest.iter().position(|byte| *byte == 0)? + 1..];
+
+    /// Appends the positions of the time and the checksum, for a header that starts at `offset` in the body.
+    fn append_time_ranges(&self, offset: usize, ranges: &mut Vec<Range<usize>>) {
+        ranges.push(offset + TIME_RANGE.start..offset + TIME_RANGE.end);
+        if let Some(checksum_start) = self.checksum_start {
+            let start = offset + checksum_start;
+            ranges.push(start..start + CHECKSUM_LEN);
+        }
     }
-    let end = data.len() - rest.len();
-    let checksum = if has(HAS_CHECKSUM) { Some(end..end + rest.first_chunk::<2>()?.len()) } else { None };
-    Some([TIME].into_iter().chain(checksum).map(move |range| start + range.start..start + range.end))
+}
+
+/// Returns what follows the first zero byte.
+fn skip_zero_terminated(bytes: &[u8]) -> Option<&[u8]> {
+    let zero = bytes.iter().position(|byte| *byte == 0)?;
+    Some(&bytes[zero + 1..])
 }
 
 #[cfg(test)]
@@ -81,9 +146,9 @@ mod tests {
     fn the_checksum_is_found_behind_each_optional_field_and_a_cut_header_is_not_read() {
         let headers = HeaderMap::from_iter([(header::CONTENT_ENCODING, "gzip".parse().unwrap())]);
         let body = b"\x1f\x8b\x08\x1eTIME\0\x03\x02\0\0\0name\0comment\0CC";
-        assert_eq!(times(&headers, body), Some(vec![4..8, body.len() - 2..body.len()]));
+        assert_eq!(time_ranges(&headers, body), Some(vec![4..8, body.len() - 2..body.len()]));
         for length in 0..body.len() {
-            assert_eq!(times(&headers, &body[..length]), None, "{length}");
+            assert_eq!(time_ranges(&headers, &body[..length]), None, "{length}");
         }
     }
 
@@ -92,7 +157,7 @@ mod tests {
         let headers = HeaderMap::from_iter([("grpc-encoding".parse().unwrap(), "gzip".parse().unwrap())]);
         let message = |flag: u8| [&[flag, 0, 0, 0, 10][..], b"\x1f\x8b\x08\0TIME\0\x03"].concat();
         let body = [message(1), message(0), message(1)].concat();
-        assert_eq!(times(&headers, &body), Some(vec![9..13, 39..43]));
-        assert_eq!(times(&headers, &body[..body.len() - 1]), None);
+        assert_eq!(time_ranges(&headers, &body), Some(vec![9..13, 39..43]));
+        assert_eq!(time_ranges(&headers, &body[..body.len() - 1]), None);
     }
 }

@@ -1,62 +1,122 @@
 //! Finds fields that are named like a password in a JSON or form body.
+//!
+//! Unless the store is encrypted, a [fingerprint](../../../../ARCHITECTURE.md#glossary) is a hash without a salt, so
+//! anyone who can read the store could guess such a password offline. `Warnings` calls [`has_password`] for the first
+//! requests of each route. The result only decides about a warning, so the rules here are heuristics.
 
 use http::HeaderMap;
 
 use super::form::values_where;
 
-/// A term may be a part of a word, as in `newpassword`. If it is split, `pass` has to be a whole word.
-const TERMS: [&str; 8] =
-    ["password", "passwd", "passphrase", "passcode", " pass word", " pass wd", " pass phrase", " pass code"];
+/// The terms that mark a name as that of a password, in the output of [`to_spaced_words`].
+///
+/// A term may be a part of a word, as in `newpassword`. If it is split in two, `pass` has to be a whole word.
+const PASSWORD_TERMS: &[&str] =
+    &["password", "passwd", "passphrase", "passcode", " pass word", " pass wd", " pass phrase", " pass code"];
 
-/// Last words that only describe a password, as in `password_changed_at`. Any other word may name the password itself.
-const PROPERTIES: &str = "age at attempts changed count date days email enabled expiration expires expiry hint id \
-    length link method on passwordless policy required strength time token updated url";
+/// The last words of names that only describe a password, as in `password_changed_at`.
+const PROPERTY_WORDS: &[&str] = &[
+    "age",
+    "at",
+    "attempts",
+    "changed",
+    "count",
+    "date",
+    "days",
+    "email",
+    "enabled",
+    "expiration",
+    "expires",
+    "expiry",
+    "hint",
+    "id",
+    "length",
+    "link",
+    "method",
+    "on",
+    "passwordless",
+    "policy",
+    "required",
+    "strength",
+    "time",
+    "token",
+    "updated",
+    "url",
+];
 
-/// Words that make a setting of the last word, as in `show_password`.
-const SETTINGS: &str = "forgot generate has remember require requires show";
+/// The words that turn the last word of a name into a setting, as in `show_password`.
+const SETTING_WORDS: &[&str] = &["forgot", "generate", "has", "remember", "require", "requires", "show"];
 
-/// Returns whether a body has a password field. JSON is recognized by its first byte, because curl and `fetch` declare
-/// other types by default.
+/// Returns whether a body has a field that is named like a password.
 pub(crate) fn has_password(headers: &HeaderMap, body: &[u8]) -> bool {
-    match body.trim_ascii_start() {
-        [b'{' | b'[', ..] => has_password_member(body),
-        // Without a `=`, the body is text that curl has declared as a form.
-        _ => body.contains(&b'=') && !values_where(headers, body, &is_password).is_empty(),
+    // JSON is recognized by its first byte, because curl and `fetch` declare other types by default.
+    if matches!(body.trim_ascii_start(), [b'{' | b'[', ..]) {
+        return has_password_member(body);
     }
+    // Without a `=`, the body is at most text that curl has declared as a form.
+    if !body.contains(&b'=') {
+        return false;
+    }
+    !values_where(headers, body, &is_password_name).is_empty()
 }
 
-/// Scans the strings of a JSON document instead of parsing it, so that no depth or size makes it expensive.
-fn has_password_member(mut rest: &[u8]) -> bool {
-    while let Some(start) = rest.iter().position(|byte| *byte == b'"') {
-        let mut strings = serde_json::Deserializer::from_slice(&rest[start..]).into_iter::<String>();
-        let Some(Ok(name)) = strings.next() else { return false };
-        rest = rest[start + strings.byte_offset()..].trim_ascii_start();
-        // `true` and `false` are settings, as in `"passwordless": true`.
-        if let Some(value) = rest.strip_prefix(b":")
-            && !matches!(value.trim_ascii_start(), [b't' | b'f', ..])
-            && is_password(name.as_bytes())
-        {
+/// Returns whether a JSON document has a member that is named like a password.
+///
+/// This scans the document's strings instead of parsing it, so that no depth or size makes it expensive.
+fn has_password_member(document: &[u8]) -> bool {
+    let mut rest = document;
+    while let Some(quote) = rest.iter().position(|byte| *byte == b'"') {
+        let mut strings = serde_json::Deserializer::from_slice(&rest[quote..]).into_iter::<String>();
+        let Some(Ok(string)) = strings.next() else { return false };
+        rest = rest[quote + strings.byte_offset()..].trim_ascii_start();
+
+        // Only a string that a colon follows is the name of a member.
+        let Some(value) = rest.strip_prefix(b":") else { continue };
+
+        // A member with `true` or `false` is a setting, as in `"passwordless": true`.
+        let is_boolean = matches!(value.trim_ascii_start(), [b't' | b'f', ..]);
+        if !is_boolean && is_password_name(string.as_bytes()) {
             return true;
         }
     }
     false
 }
 
-fn is_password(name: &[u8]) -> bool {
-    let name = words(name);
-    let mut from_end = name.rsplit(' ');
-    let mut next_is_in = |list: &str| from_end.next().is_some_and(|word| list.split(' ').any(|other| other == word));
-    (TERMS.iter().any(|term| name.contains(term)) || name.ends_with("pwd") || matches!(&*name, " pass" | " pw"))
-        && !next_is_in(PROPERTIES)
-        && !next_is_in(SETTINGS)
+/// Returns whether a field with this name probably holds a password.
+fn is_password_name(name: &[u8]) -> bool {
+    let words = to_spaced_words(name);
+    let has_term = PASSWORD_TERMS.iter().any(|term| words.contains(term));
+    let is_abbreviation = words.ends_with("pwd") || words == " pass" || words == " pw";
+    if !has_term && !is_abbreviation {
+        return false;
+    }
+
+    let mut words_from_end = words.rsplit(' ');
+    let last_word = words_from_end.next().unwrap_or_default();
+    let word_before_last = words_from_end.next().unwrap_or_default();
+    !PROPERTY_WORDS.contains(&last_word) && !SETTING_WORDS.contains(&word_before_last)
 }
 
-/// Returns the words of a name in lower case, each after a space, for both `newPassword` and `new_password2`.
-fn words(name: &[u8]) -> String {
-    let is_one_word = |left: &u8, right: &u8| match right.is_ascii_uppercase() {
-        true => left.is_ascii_uppercase(),
-        false => left.is_ascii_alphabetic() && right.is_ascii_lowercase(),
-    };
-    let words = name.chunk_by(is_one_word).filter(|word| word[0].is_ascii_alphabetic());
-    words.flat_map(|word| b" ".iter().chain(word)).map(|letter| char::from(letter.to_ascii_lowercase())).collect()
+/// Returns the words of a name in lower case, each after a space.
+///
+/// Both `newPassword` and `new_password2` become `" new password"`.
+fn to_spaced_words(name: &[u8]) -> String {
+    let mut words = String::new();
+    for chunk in name.chunk_by(|left, right| are_in_same_word(*left, *right)) {
+        // Each digit and each separator is a chunk of its own.
+        if !chunk[0].is_ascii_alphabetic() {
+            continue;
+        }
+        words.push(' ');
+        words.extend(chunk.iter().map(|letter| char::from(letter.to_ascii_lowercase())));
+    }
+    words
+}
+
+/// Returns whether two adjacent bytes belong to one word. A capital starts a new word, unless it follows a capital.
+fn are_in_same_word(left: u8, right: u8) -> bool {
+    if right.is_ascii_uppercase() {
+        return left.is_ascii_uppercase();
+    }
+    left.is_ascii_alphabetic() && right.is_ascii_lowercase()
 }

@@ -1,14 +1,15 @@
-//! Recognizes the retry of a request whose record has another fingerprint.
+//! Recognizes the retry of a request whose record has another [fingerprint](../../../../ARCHITECTURE.md#glossary).
 //!
-//! The record may come from an older release, from stricter options, or from another encryption key. Each combination
-//! of these is computed and compared. That happens only after a mismatch, so no first request pays for it.
+//! The record may have been written by an older release, with stricter options, or under another encryption key. So
+//! before the engine rejects a request as a mismatch, it calls [`Fingerprinter::recognize`], which computes and
+//! compares each fingerprint that the request could have had. No first request pays for that.
 
 use bytes::Bytes;
 use http::{HeaderName, request::Parts};
 
 use super::{
     Compares, Credentials, Fingerprint, Fingerprinter, Format, Hashing,
-    hashing::{Whole, may_be_encoded_anew},
+    hashing::{BufferedBody, is_multipart_or_gzip},
 };
 use crate::store::Record;
 
@@ -18,73 +19,110 @@ pub(crate) struct Retry<'a> {
     pub(crate) head: &'a Parts,
     pub(crate) body: &'a Bytes,
     pub(crate) callers: Callers<'a>,
-    /// The fingerprint of its claim. A request that has waited may have adopted it from a record that is gone.
+    /// The fingerprint in the request's claim. After a wait, it may have been adopted from a record that is gone.
     pub(crate) own: Fingerprint,
 }
 
 /// How a layer tells its callers apart.
 #[derive(Clone, Copy)]
 pub(crate) enum Callers<'a> {
+    /// Each caller has its own records, so the fingerprint includes no credentials.
     ByScope,
+    /// The fingerprint includes the credentials, to which the layer's `key_headers` do not belong.
     ByCredentials { key_headers: &'a [HeaderName] },
 }
 
 impl Fingerprinter {
-    /// Returns the fingerprint to continue with, if the record was stored for the same request.
+    /// Returns the fingerprint with which `retry` continues, or `None` if `record` was stored for a different request.
     ///
-    /// That is the stored fingerprint, because an interrupted run has sent gateways keys that depend on it. A record of
-    /// 0.1.0 has had no steps, so it gets the request's own fingerprint, which tells more callers apart.
-    ///
-    /// `as_stored` keys a fingerprint in the same way as that of the record.
+    /// `as_stored` keys a fingerprint with the same encryption key as the record's fingerprint, if that has one.
     pub(crate) fn recognize(
         &self,
         retry: Retry<'_>,
         record: &Record,
         as_stored: impl Fn(Fingerprint) -> Fingerprint,
     ) -> Option<Fingerprint> {
-        let Retry { head, own, .. } = retry;
-        let stored = record.fingerprint;
-        let body = Whole::new(retry.body);
-        let compute = |format, policy: &Self, credentials: Option<&Credentials<'_>>| {
-            Hashing::new(format, policy, head, credentials).whole(policy, head, &body)
-        };
-        if self.compares == Compares::Nothing {
-            // Two deliveries differ only if both fingerprints include their bodies.
-            let constant = compute(Format::Current, self, retry.credentials(Format::Current).as_ref());
-            let is_stored = [constant, constant.with_input(retry.body)].map(as_stored).contains(&stored);
-            return (is_stored || own == constant).then_some(stored);
+        if self.is_constant() {
+            return self.is_same_event(retry, record, as_stored).then_some(record.fingerprint);
         }
-        let policies = self.with_stricter();
-        let mut formats =
-            Format::possible_for(record.token).iter().copied().filter(|format| retry.is_affected(*format));
-        let found = formats.find(|format| {
-            let credentials = retry.credentials(*format);
-            let mut policies = policies.iter().filter(|policy| policy.exists_in(*format));
-            policies.any(|policy| as_stored(compute(*format, policy, credentials.as_ref())) == stored)
-        })?;
-        Some(if found == Format::V0_1_0 { own } else { stored })
+
+        match self.find_stored_format(retry, record, as_stored)? {
+            // A record of 0.1.0 has no steps, so it can get the current fingerprint, which tells more callers apart.
+            Format::V0_1_0 => Some(retry.own),
+            // An interrupted run may have sent step keys to gateways, and those keys depend on the stored fingerprint.
+            Format::V0_1_1 | Format::V0_2_0 | Format::Current => Some(record.fingerprint),
+        }
     }
 
-    /// Returns these options, and the stricter ones from which a service may have changed to them.
-    fn with_stricter(&self) -> Vec<Self> {
-        let mut policies = vec![self.clone()];
-        if self.custom.is_none() && self.compares != Compares::Bytes {
-            let raw = Self { headers: self.headers.clone(), ..Self::new().bytes() };
-            policies.extend(
-                (self.compares == Compares::MeaningOfBody).then(|| Self { compares: Compares::Meaning, ..raw.clone() }),
-            );
-            // No body is both JSON and multipart, so these two cover all four combinations.
-            policies.extend([raw.clone().canonical_json().multipart(), raw]);
-        }
-        policies
+    /// Returns whether a webhook belongs to the same event as `record`.
+    ///
+    /// A webhook's fingerprint is a constant, to which the body is added only if the event's ID has an empty field.
+    /// Two deliveries count as different events only if both fingerprints include their bodies, and those differ.
+    fn is_same_event(&self, retry: Retry<'_>, record: &Record, as_stored: impl Fn(Fingerprint) -> Fingerprint) -> bool {
+        let credentials = retry.credentials(Format::Current);
+        let hashing = Hashing::new(Format::Current, self, retry.head, credentials.as_ref());
+        let without_body = hashing.update_and_finish(self, retry.head, &BufferedBody::new(retry.body));
+        let with_body = without_body.with_input(retry.body);
+
+        let record_lacks_body = as_stored(without_body) == record.fingerprint;
+        let record_has_same_body = as_stored(with_body) == record.fingerprint;
+        let retry_lacks_body = retry.own == without_body;
+        record_lacks_body || record_has_same_body || retry_lacks_body
     }
 
-    fn exists_in(&self, format: Format) -> bool {
+    /// Returns the newest format in which `retry` has the fingerprint of `record`, with current or earlier options.
+    fn find_stored_format(
+        &self,
+        retry: Retry<'_>,
+        record: &Record,
+        as_stored: impl Fn(Fingerprint) -> Fingerprint,
+    ) -> Option<Format> {
+        let body = BufferedBody::new(retry.body);
+        let candidates = self.current_and_stricter_options();
+
+        for &format in Format::possible_for(record.token) {
+            // Skipping a format that cannot give a new result saves hashing a large body again.
+            if !retry.may_differ_from_next_format(format) {
+                continue;
+            }
+
+            let credentials = retry.credentials(format);
+            for options in candidates.iter().filter(|options| options.existed_in(format)) {
+                let hashing = Hashing::new(format, options, retry.head, credentials.as_ref());
+                let fingerprint = hashing.update_and_finish(options, retry.head, &body);
+                if as_stored(fingerprint) == record.fingerprint {
+                    return Some(format);
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns these options, followed by the stricter ones from which a running service may have changed to them.
+    fn current_and_stricter_options(&self) -> Vec<Self> {
+        let mut candidates = vec![self.clone()];
+        if self.custom.is_some() || self.compares == Compares::Bytes {
+            return candidates;
+        }
+
+        let by_bytes = Self { headers: self.headers.clone(), ..Self::new().bytes() };
+        if self.compares == Compares::MeaningOfBody {
+            candidates.push(Self { compares: Compares::Meaning, ..by_bytes.clone() });
+        }
+        // No body is both JSON and multipart, so these two candidates cover all four combinations of the two options.
+        candidates.push(by_bytes.clone().canonical_json().multipart());
+        candidates.push(by_bytes);
+        candidates
+    }
+
+    /// Returns whether the releases with this format had these options. Version 0.1.0 could not compare by meaning.
+    fn existed_in(&self, format: Format) -> bool {
         format > Format::V0_1_0 || self.custom.is_some() || self.compares == Compares::Bytes
     }
 }
 
 impl<'a> Retry<'a> {
+    /// Returns the credentials that the request's fingerprint includes in this format.
     fn credentials(self, format: Format) -> Option<Credentials<'a>> {
         match self.callers {
             Callers::ByScope => None,
@@ -92,14 +130,18 @@ impl<'a> Retry<'a> {
         }
     }
 
-    /// Returns whether a format can give this request another fingerprint than the next newer one. Skipping the others
-    /// saves hashing a large body again.
-    fn is_affected(self, format: Format) -> bool {
-        let changes_caller = |newer| self.credentials(format) != self.credentials(newer);
+    /// Returns whether `format` can give this request another fingerprint than the next newer format does.
+    fn may_differ_from_next_format(self, format: Format) -> bool {
         match format {
-            Format::Current | Format::V0_1_0 => true,
-            Format::V0_2_0 => changes_caller(Format::Current) || may_be_encoded_anew(&self.head.headers, self.body),
-            Format::V0_1_1 => changes_caller(Format::V0_2_0),
+            // No format is newer, so this one always has to be tried.
+            Format::Current => true,
+            Format::V0_2_0 => {
+                self.credentials(format) != self.credentials(Format::Current)
+                    || is_multipart_or_gzip(&self.head.headers, self.body)
+            }
+            Format::V0_1_1 => self.credentials(format) != self.credentials(Format::V0_2_0),
+            // This format encodes the caller differently in every request.
+            Format::V0_1_0 => true,
         }
     }
 }

@@ -1,49 +1,82 @@
 //! Reads `X-Forwarded-Client-Cert`, in which each proxy of a service mesh describes the certificate of its client.
+//!
+//! A line has one *element* for each proxy, separated by commas. An element consists of `key=value` *pairs*, separated
+//! by semicolons, as in `By=spiffe://proxy;Hash=ab12;URI=spiffe://caller`. `credentials` hashes only the pairs that
+//! identify the caller, because a retry may come from another pod, and pass through another proxy.
 
-/// Returns a line without what may differ between two tries of one caller. A line that has nothing of that kind stays
-/// as it is.
-///
-/// `By` names the proxy itself. The pods of a workload share a SPIFFE ID, but each has its own short-lived certificate.
-/// Without such an ID, the certificate or its hash may be all that tells two callers apart.
+/// Returns a line without the pairs that may differ between two tries of one caller. All other bytes stay as they are.
 pub(super) fn callers_in(line: &[u8]) -> Vec<u8> {
-    let mut callers = Vec::with_capacity(line.len() + 1);
-    for element in split_outside_quotes(line, b',') {
-        let is_workload = split_outside_quotes(element, b';').any(is_spiffe_id);
-        let is_ignored = |pair| has_key(pair, "By") || is_workload && is_certificate(pair);
-        for (at, pair) in split_outside_quotes(element, b';').filter(|pair| !is_ignored(pair)).enumerate() {
-            callers.extend((at > 0).then_some(b';'));
-            callers.extend_from_slice(pair);
+    let mut callers = Vec::with_capacity(line.len());
+    for (index, element) in split_outside_quotes(line, b',').enumerate() {
+        if index > 0 {
+            callers.push(b',');
         }
-        callers.push(b',');
+        append_caller(&mut callers, element);
     }
-    callers.pop();
     callers
 }
 
-fn is_certificate(pair: &[u8]) -> bool {
-    ["Hash", "Cert", "Chain"].into_iter().any(|key| has_key(pair, key))
+/// Appends the pairs of one element that identify the caller.
+fn append_caller(callers: &mut Vec<u8>, element: &[u8]) {
+    let has_spiffe_id = split_outside_quotes(element, b';').any(is_spiffe_id);
+
+    let mut is_first_pair = true;
+    for pair in split_outside_quotes(element, b';') {
+        // `By` names the proxy itself.
+        if has_key(pair, "By") {
+            continue;
+        }
+        // The pods of a workload share a SPIFFE ID, but each has its own short-lived certificate. Without such an ID,
+        // the certificate or its hash may be all that tells two callers apart.
+        if has_spiffe_id && is_certificate(pair) {
+            continue;
+        }
+
+        if !is_first_pair {
+            callers.push(b';');
+        }
+        callers.extend_from_slice(pair);
+        is_first_pair = false;
+    }
 }
 
 fn is_spiffe_id(pair: &[u8]) -> bool {
-    value_of(pair, "URI").is_some_and(|uri| uri.strip_prefix(b"\"").unwrap_or(uri).starts_with(b"spiffe://"))
+    let Some(uri) = value_for_key(pair, "URI") else { return false };
+    let unquoted = uri.strip_prefix(b"\"").unwrap_or(uri);
+    unquoted.starts_with(b"spiffe://")
+}
+
+fn is_certificate(pair: &[u8]) -> bool {
+    has_key(pair, "Hash") || has_key(pair, "Cert") || has_key(pair, "Chain")
 }
 
 fn has_key(pair: &[u8], key: &str) -> bool {
-    value_of(pair, key).is_some()
+    value_for_key(pair, key).is_some()
 }
 
-fn value_of<'a>(pair: &'a [u8], key: &str) -> Option<&'a [u8]> {
-    let (found, rest) = pair.trim_ascii_start().split_at_checked(key.len())?;
-    rest.strip_prefix(b"=").filter(|_| found.eq_ignore_ascii_case(key.as_bytes()))
+/// Returns the value of a pair if it has this key, in any case.
+fn value_for_key<'a>(pair: &'a [u8], key: &str) -> Option<&'a [u8]> {
+    let (start, rest) = pair.trim_ascii_start().split_at_checked(key.len())?;
+    if !start.eq_ignore_ascii_case(key.as_bytes()) {
+        return None;
+    }
+    rest.strip_prefix(b"=")
 }
 
-/// A subject is quoted because it may contain separators, and a backslash escapes a quote within it.
+/// Splits a text at each separator that is not within double quotes.
+///
+/// A certificate's subject is quoted because it may contain separators, and a backslash escapes a quote within it.
 fn split_outside_quotes(text: &[u8], separator: u8) -> impl Iterator<Item = &[u8]> {
     let mut is_quoted = false;
     let mut is_escaped = false;
-    text.split(move |byte| {
-        is_quoted ^= *byte == b'"' && !is_escaped;
-        is_escaped = is_quoted && *byte == b'\\' && !is_escaped;
-        *byte == separator && !is_quoted
+    text.split(move |&byte| {
+        if is_escaped {
+            is_escaped = false;
+        } else if byte == b'"' {
+            is_quoted = !is_quoted;
+        } else if byte == b'\\' && is_quoted {
+            is_escaped = true;
+        }
+        byte == separator && !is_quoted
     })
 }
