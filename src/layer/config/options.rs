@@ -37,6 +37,6 @@ pub(crate) struct Options {
     pub(crate) stream_grace_period: Option<Duration>,
     pub(crate) profile: Option<Profile>,
     pub(crate) rejection_response: Option<Function<Customize>>,
-    /// One entry for each call of `recover` or `recover_from`.
+    /// One entry for each call of `recover`, `recover_from` or `actix_recover_from`.
     pub(crate) recover: Vec<Function<RecoverBy>>,
 }

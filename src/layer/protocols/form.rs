@@ -1,8 +1,8 @@
 //! The *stamp*: an internal header on a form's stored response, which is used to handle resubmissions.
 //!
 //! After a double click or the Back button, a browser sends a form's key again. The stamp records what the layer then
-//! has to know about the first submission. `guard` adds it before a response is stored, and removes it before a
-//! response is sent, so no client receives it. The header has two lines:
+//! has to know about the first submission. `guard` adds the stamp before a response is stored, and the layer
+//! removes it from each response that it sends, so no client receives it. The header has two lines:
 //!
 //! 1. The time of the response in milliseconds since 1970. For each line of `Set-Cookie`, a space and a digest of that
 //!    cookie's values in the request follow.
@@ -20,7 +20,7 @@ static STAMP: HeaderName = HeaderName::from_static("idempotent-form");
 /// The number of hexadecimal digits of each digest in a stamp.
 const DIGEST_DIGITS: usize = 16;
 
-/// A time that is so long ago that a response with this time never counts as recent.
+/// The time in the stamp of a response that must never count as [recent](is_recent).
 const NEVER_RECENT: u64 = 0;
 
 /// How long after a response the browser may still show the form and accept a second click. Going back and editing the
@@ -35,7 +35,9 @@ pub(crate) struct Submission {
 }
 
 impl Submission {
-    /// Copies the parts of a request. The result is boxed, because the future of every guarded request has room for it.
+    /// Copies the parts of a request that the stamp needs.
+    ///
+    /// The result is boxed, because it would otherwise enlarge the future of every guarded request, even without forms.
     pub(crate) fn of(request: &Parts) -> Box<Self> {
         let headers = request
             .headers
@@ -48,6 +50,8 @@ impl Submission {
 
     /// Adds the stamp to the headers of the handler's response.
     pub(crate) fn stamp(self, response: &mut HeaderMap) {
+        // A script has read its response, so a navigation soon afterwards is not a second click. A response that sets a
+        // cookie gets its time in any case.
         let needs_time = is_navigation(&self.headers) || response.contains_key(header::SET_COOKIE);
         let time = if needs_time { clock::now() } else { NEVER_RECENT };
 
@@ -86,7 +90,7 @@ fn stamped_time(response: &HeaderMap) -> Option<u64> {
 
 /// Returns whether a stamped response is known to be for another method or path than `request`.
 ///
-/// That is unknown for the response of a recovery or of an older version, which has no action.
+/// The action is unknown if a recovery, an operator or an older version has stored the response.
 pub(crate) fn is_other_action(response: &HeaderMap, request: &Parts) -> bool {
     let stamped_action = response.get_all(&STAMP).iter().nth(1);
     stamped_action.is_some_and(|action| *action != action_digest(request))
@@ -158,6 +162,7 @@ fn cookie_values<'a>(request: &'a HeaderMap, name: &'a [u8]) -> impl Iterator<It
         .map(|cookie| cookie.value)
 }
 
+/// The name and the value of a cookie, without surrounding whitespace.
 struct Cookie<'a> {
     name: &'a [u8],
     value: &'a [u8],

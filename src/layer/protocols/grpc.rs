@@ -75,7 +75,8 @@ pub(crate) fn is_error(fields: &HeaderMap) -> bool {
 ///
 /// The body of such a response has to be passed to [`note_code`] before the response is classified.
 pub(crate) fn hides_code(head: &response::Parts) -> bool {
-    // Connect sends these statuses for codes that the layer treats like another status, such as `failed_precondition`.
+    // Connect sends these statuses for codes that the layer maps to another status. For example, it sends 400 for
+    // `failed_precondition`, which the layer treats as 409.
     let is_misleading = matches!(head.status.as_u16(), 400 | CLIENT_CLOSED_REQUEST | 501);
     is_misleading && Wire::of(&head.headers) == Wire::ConnectUnary
 }
@@ -86,7 +87,7 @@ pub(crate) fn note_code(head: &mut response::Parts, body: &[u8]) {
     if let Some(code) = error.as_ref().and_then(code::from_connect_error) {
         head.extensions.insert(ConnectCode(code));
     } else if head.status == CLIENT_CLOSED_REQUEST {
-        // The body may be compressed or missing. This is the only code that its status alone reveals.
+        // The body may be compressed or missing. A cancellation is the only code that the layer then infers.
         head.extensions.insert(ConnectCode(code::CANCELLED));
     }
 }

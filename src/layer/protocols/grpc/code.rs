@@ -52,7 +52,7 @@ const CONNECT_ERRORS: [ConnectError; 17] = [
     ConnectError { name: "unauthenticated", status: 401 },
 ];
 
-/// Returns the HTTP status like which the layer treats an error with this code.
+/// Returns the HTTP status by which the layer classifies an error with this code.
 pub(super) fn to_http_status(code: u16) -> StatusCode {
     match code {
         CANCELLED => StatusCode::REQUEST_TIMEOUT,

@@ -14,7 +14,8 @@ use super::form::values_where;
 const PASSWORD_TERMS: &[&str] =
     &["password", "passwd", "passphrase", "passcode", " pass word", " pass wd", " pass phrase", " pass code"];
 
-/// The last words of names that only describe a password, as in `password_changed_at`.
+/// The last words of names that only describe a password, as in `password_changed_at`. A name that ends with any other
+/// word may hold the password itself.
 const PROPERTY_WORDS: &[&str] = &[
     "age",
     "at",
@@ -53,7 +54,7 @@ pub(crate) fn has_password(headers: &HeaderMap, body: &[u8]) -> bool {
     if matches!(body.trim_ascii_start(), [b'{' | b'[', ..]) {
         return has_password_member(body);
     }
-    // Without a `=`, the body is at most text that curl has declared as a form.
+    // A body without a `=` is no form, although curl declares any text as one.
     if !body.contains(&b'=') {
         return false;
     }

@@ -19,7 +19,8 @@ pub(crate) struct Retry<'a> {
     pub(crate) head: &'a Parts,
     pub(crate) body: &'a Bytes,
     pub(crate) callers: Callers<'a>,
-    /// The fingerprint in the request's claim. After a wait, it may have been adopted from a record that is gone.
+    /// The fingerprint in the request's claim. A request that has waited for a duplicate may have adopted the
+    /// fingerprint of that duplicate's record, which may be gone by now.
     pub(crate) own: Fingerprint,
 }
 
@@ -140,7 +141,7 @@ impl<'a> Retry<'a> {
                     || is_multipart_or_gzip(&self.head.headers, self.body)
             }
             Format::V0_1_1 => self.credentials(format) != self.credentials(Format::V0_2_0),
-            // This format encodes the caller differently in every request.
+            // This format inverts the flag that precedes the credentials, which changes every request's fingerprint.
             Format::V0_1_0 => true,
         }
     }
