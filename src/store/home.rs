@@ -2,15 +2,16 @@
 //!
 //! A task runs only on its own runtime, and a socket is driven only by the runtime that opened it. If runtimes shared
 //! batches and connections, a runtime that blocks or shuts down would stall the others. This matters for actix-web,
-//! which has one runtime per worker. So as soon as a second runtime calls a store, the store moves permanently to a
-//! thread that runs no handlers. It starts there with new queues and connections, because the first runtime may already
-//! be blocked.
+//! which has one runtime per worker.
 //!
-//! A program with one runtime never pays for switching threads.
+//! Each SQL or Redis store therefore has a [`Home`], through which it runs its work. As soon as a second runtime calls,
+//! the store moves permanently to the [`StoreThread`], which runs no handlers. The store starts there with new queues
+//! and connections, because the first runtime may already be blocked. A program with one runtime never switches
+//! threads.
 
 use std::{
     future::pending,
-    process,
+    mem, process,
     sync::{
         Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -27,51 +28,71 @@ use tokio::{
 
 use super::StoreError;
 
-/// Tracks whether a store has moved to the store thread.
+/// Tracks where a store does its work: on the first runtime that has called it, or on the [`StoreThread`].
 #[derive(Debug)]
 pub(crate) struct Home {
-    first: OnceLock<runtime::Id>,
+    first_runtime: OnceLock<runtime::Id>,
+    /// Whether a second runtime has called the store. This is never reset.
     has_moved: AtomicBool,
 }
 
-/// The runtime of the thread that all stores of this process move to.
+/// A handle to the runtime of the one thread that all stores of this process move to.
 pub(crate) struct StoreThread(pub(crate) Handle);
+
+/// The store thread that a process has started.
+struct StartedThread {
+    /// A fork copies this value but not the thread, so a child process has to start its own.
+    process_id: u32,
+    runtime: Handle,
+}
 
 /// Counts the current runtime, if there is one, as the first.
 impl Default for Home {
     fn default() -> Self {
-        let home = Self { first: OnceLock::new(), has_moved: AtomicBool::new(false) };
+        let home = Self { first_runtime: OnceLock::new(), has_moved: AtomicBool::new(false) };
         home.enter();
         home
     }
 }
 
 impl Home {
-    /// Records the caller's runtime, and returns whether the store has moved.
+    /// Records the caller's runtime, which moves the store unless it is the first. Returns whether the store has moved.
     pub(crate) fn enter(&self) -> bool {
-        if !self.has_moved()
-            && let Ok(runtime) = Handle::try_current()
-        {
-            let caller = runtime.id();
-            if *self.first.get_or_init(|| caller) != caller {
+        if self.has_moved() {
+            return true;
+        }
+
+        if let Ok(runtime) = Handle::try_current() {
+            let current = runtime.id();
+            let first = *self.first_runtime.get_or_init(|| current);
+            if current != first {
                 self.has_moved.store(true, Ordering::Relaxed);
             }
         }
         self.has_moved()
     }
 
+    /// Returns whether the store has moved, without recording the caller's runtime.
     pub(crate) fn has_moved(&self) -> bool {
         self.has_moved.load(Ordering::Relaxed)
     }
 
     /// Records the caller's runtime, and returns the store thread if the store has moved there.
     pub(crate) fn thread(&self) -> Option<StoreThread> {
-        self.enter().then(StoreThread::get)
+        let has_moved = self.enter();
+        if !has_moved {
+            return None;
+        }
+        Some(StoreThread::get())
     }
 
     /// Spawns a task on the runtime that the store currently uses.
     pub(crate) fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-        self.thread().map_or_else(Handle::current, |thread| thread.0).spawn(work)
+        let runtime = match self.thread() {
+            Some(StoreThread(runtime)) => runtime,
+            None => Handle::current(),
+        };
+        runtime.spawn(work)
     }
 
     /// Runs `work` on the runtime that the store currently uses. Dropping the returned future cancels the work.
@@ -90,39 +111,55 @@ impl Home {
 }
 
 impl StoreThread {
-    /// Returns the thread, and starts it on first use. If that fails, the caller's runtime is used until the next call.
+    /// Returns the store thread, and starts it on first use.
+    ///
+    /// If the thread cannot be started, the caller's runtime takes its place, and the next call tries again.
     pub(crate) fn get() -> Self {
-        // The process ID is stored too, because a fork does not copy threads.
-        static THREAD: Mutex<Option<(u32, Handle)>> = Mutex::new(None);
-        let process = process::id();
-        let mut thread = THREAD.lock().unwrap_or_else(PoisonError::into_inner);
-        if thread.as_ref().is_none_or(|(owner, _)| *owner != process) {
-            // Not dropped, because the parent process shares its file descriptors.
-            std::mem::forget(std::mem::replace(&mut *thread, start().map(|runtime| (process, runtime))));
+        static STARTED: Mutex<Option<StartedThread>> = Mutex::new(None);
+
+        let process_id = process::id();
+        let mut started = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(thread) = started.as_ref()
+            && thread.process_id == process_id
+        {
+            return Self(thread.runtime.clone());
         }
-        Self(thread.as_ref().map_or_else(Handle::current, |(_, runtime)| runtime.clone()))
+
+        // A runtime that was inherited in a fork must not be dropped, because the parent shares its file descriptors.
+        mem::forget(started.take());
+
+        let Some(runtime) = start_thread() else { return Self(Handle::current()) };
+        *started = Some(StartedThread { process_id, runtime: runtime.clone() });
+        Self(runtime)
     }
 
-    /// Runs `work` on the thread. Dropping the returned future cancels the work.
+    /// Runs `work` on the store thread. Dropping the returned future cancels the work.
     pub(crate) fn run<T, F>(self, work: F) -> impl Future<Output = Result<T, StoreError>>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
+        // Unlike a `JoinHandle`, a `JoinSet` aborts its task when it is dropped.
         let mut task = JoinSet::new();
         task.spawn_on(work, &self.0);
-        async move { task.join_next().await.expect("the set has a task").map_err(StoreError::unavailable)? }
+        async move {
+            let joined = task.join_next().await.expect("the set has a task");
+            joined.map_err(StoreError::unavailable)?
+        }
     }
 }
 
-fn start() -> Option<Handle> {
-    let (started, handle) = mpsc::channel();
-    let serve = move || {
-        if let Ok(runtime) = Builder::new_current_thread().enable_all().build() {
-            let _ = started.send(runtime.handle().clone());
-            runtime.block_on(pending::<()>());
-        }
-    };
-    thread::Builder::new().name("idempotency-store".to_owned()).spawn(serve).ok()?;
-    handle.recv().ok()
+/// Starts a thread with a runtime that never stops. Returns `None` if the thread or its runtime cannot be created.
+fn start_thread() -> Option<Handle> {
+    let (sender, receiver) = mpsc::channel();
+    let spawned = thread::Builder::new().name("idempotency-store".to_owned()).spawn(move || {
+        // Returning early drops the sender, which reports the failure.
+        let Ok(runtime) = Builder::new_current_thread().enable_all().build() else { return };
+        let _ = sender.send(runtime.handle().clone());
+        runtime.block_on(pending::<()>());
+    });
+    if spawned.is_err() {
+        return None;
+    }
+    receiver.recv().ok()
 }

@@ -216,7 +216,7 @@ fn a_runner_that_is_dropped_tells_those_who_wait_and_the_next_call_starts_anew()
     check(|lane| {
         block_on(async {
             let (caller, outcome) = oneshot::channel();
-            assert_eq!(lane.enqueue((claim(0, 0), caller)), Some(Route::Batched));
+            assert_eq!(lane.enqueue(QueuedCall { call: claim(0, 0), caller }), Some(Route::Batched));
             let caller = spawned(lane, 1, 1);
             begin(Dispatcher { lane: Arc::clone(lane), route: Route::Batched, is_finished: false }.run(), 2).await;
             // Whether it was executed or not, no caller waits forever.

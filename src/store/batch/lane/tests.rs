@@ -42,10 +42,8 @@ impl Backend for Silent {
 /// Adds a call with its own record to the queue. It stays there while its result is awaited.
 fn enqueue(lane: &Lane<impl Backend>, number: usize, bytes: usize) -> oneshot::Receiver<WriteResult> {
     let (caller, outcome) = oneshot::channel();
-    lane.enqueue((
-        Call::new(&numbered(number), Write::Release(Token::from_uuid(Uuid::from_u128(bytes as u128)))),
-        caller,
-    ));
+    let token = Token::from_uuid(Uuid::from_u128(bytes as u128));
+    lane.enqueue(QueuedCall { call: Call::new(&numbered(number), Write::Release(token)), caller });
     outcome
 }
 
@@ -61,7 +59,7 @@ fn lane(batching: Batching) -> Lane<Silent> {
 fn batches(calls: &[usize]) -> Vec<usize> {
     let lane = lane(Batching::Mixed);
     let _waiting: Vec<_> = calls.iter().enumerate().map(|(number, bytes)| enqueue(&lane, number, *bytes)).collect();
-    std::iter::repeat_with(|| lane.next(Route::Batched).len()).take_while(|calls| *calls > 0).collect()
+    std::iter::repeat_with(|| lane.take_batch(Route::Batched).len()).take_while(|calls| *calls > 0).collect()
 }
 
 #[test]
@@ -78,7 +76,7 @@ fn a_long_call_holds_up_no_others_where_it_can_go_aside() {
     let lane = lane(Batching::ByKind);
     let calls = (0..).zip([2 * MAX_BATCH_BYTES, 1, 2 * MAX_BATCH_BYTES, MAX_BATCH_BYTES - 1]);
     let _waiting: Vec<_> = calls.map(|(number, bytes)| enqueue(&lane, number, bytes)).collect();
-    assert_eq!([Route::Batched, Route::Single, Route::Single].map(|route| lane.next(route).len()), [2, 1, 1]);
+    assert_eq!([Route::Batched, Route::Single, Route::Single].map(|route| lane.take_batch(route).len()), [2, 1, 1]);
 }
 
 #[test]
@@ -88,19 +86,19 @@ fn calls_that_nobody_waits_for_do_not_fill_the_queue() {
     let _first = waiting.swap_remove(0);
     drop(waiting);
     let _last = enqueue(&lane, MAX_QUEUED, 1);
-    assert_eq!(lane.queue().lines[0].waiting.len(), 2);
-    assert_eq!(lane.next(Route::Batched).len(), 2);
+    assert_eq!(lane.queue().batched.waiting.len(), 2);
+    assert_eq!(lane.take_batch(Route::Batched).len(), 2);
 }
 
 #[test]
 fn calls_beyond_the_limit_wait_outside_of_the_queue() {
     let lane = Arc::new(lane(Batching::Mixed));
     // As during a slow batch.
-    lane.queue().lines[0].running = true;
+    lane.queue().batched.has_dispatcher = true;
     let call = |number| lane.call(Call::new(&numbered(number), Write::Release(Token::random()))).boxed();
     let mut calls = Vec::from_iter((0..=MAX_QUEUED).map(call));
     assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
-    assert_eq!(lane.queue().lines[0].waiting.len(), MAX_QUEUED);
+    assert_eq!(lane.queue().batched.waiting.len(), MAX_QUEUED);
 }
 
 #[test]
@@ -137,7 +135,7 @@ async fn a_call_never_gets_the_error_of_a_connection_that_was_opened_before_it()
     let id = RecordId::new(Scope::new("tenant"), IdempotencyKey::new("abc").unwrap());
     for call in 1..=3 {
         lane.call(Call::new(&id, Write::Release(Token::random()))).await.unwrap_err();
-        while lane.queue().lines[0].running {
+        while lane.queue().batched.has_dispatcher {
             tokio::task::yield_now().await;
         }
         assert_eq!(store.0.load(Relaxed), call);
@@ -208,7 +206,7 @@ fn a_call_adds_its_identity_and_its_response_to_a_batch() {
 /// Adds a claim of the record with this number to the queue.
 fn enqueue_claim(lane: &Lane<Unsent>, number: usize, claim: Claim) -> oneshot::Receiver<WriteResult> {
     let (caller, outcome) = oneshot::channel();
-    lane.enqueue((Call::new(&numbered(number), Write::Claim(claim)), caller));
+    lane.enqueue(QueuedCall { call: Call::new(&numbered(number), Write::Claim(claim)), caller });
     outcome
 }
 
@@ -247,7 +245,8 @@ fn a_found_record_goes_only_to_earlier_claims_that_would_have_found_the_same() {
     let late_takeover = enqueue_claim(&lane, 0, claim(Token::random()).replacing(Token::random()));
     let behind_winner = enqueue_claim(&lane, 1, claim(Token::random()));
     let behind_failure = enqueue_claim(&lane, 2, claim(Token::random()));
-    let (calls, _callers): (Vec<_>, Vec<_>) = lane.next(Route::Batched).into_iter().unzip();
+    let (calls, _callers): (Vec<_>, Vec<_>) =
+        lane.take_batch(Route::Batched).into_iter().map(|queued| (queued.call, queued.caller)).unzip();
     let during_batch = enqueue_claim(&lane, 0, claim(Token::random()));
 
     let outcomes = [
