@@ -1,8 +1,11 @@
-//! A store wrapper that encrypts responses.
+//! A store wrapper that encrypts responses, step lists and receipts.
 //!
-//! An encrypted response has its own kind in the stored format, so ciphertext is never replayed. If a layer without the
-//! wrapper finds an encrypted response, `decide` reports the record as unreadable, and the request does not run.
-//! `EncryptedStore` binds each ciphertext to its scope, key, token and status.
+//! [`EncryptedStore`] encrypts these values on their way to the inner store, and decrypts them on their way back.
+//! [`RecordCipher`] does the cryptography, and binds each ciphertext to its scope, key, status and
+//! [fencing token](../../ARCHITECTURE.md#glossary).
+//!
+//! An encrypted value is a *sealed* [`StoredResponse`], which has its own kind in the stored format. If a layer without
+//! the wrapper finds one, it reports the record as damaged. It neither replays the ciphertext nor runs the request.
 
 use std::{sync::Arc, time::Duration};
 
@@ -145,77 +148,107 @@ impl<S> EncryptedStore<S> {
         RecordCipher { keys: Arc::clone(&self.keys), id: id.clone(), token }
     }
 
-    fn encrypt(&self, id: &RecordId, token: Token, response: &StoredResponse) -> Result<StoredResponse, StoreError> {
-        if self.write_plain { Ok(response.clone()) } else { self.cipher(id, token).encrypt(response) }
+    /// Encrypts a value and binds it to its record and to `token`, unless the store writes plain values.
+    fn encrypt(&self, id: &RecordId, token: Token, value: &StoredResponse) -> Result<StoredResponse, StoreError> {
+        if self.write_plain {
+            return Ok(value.clone());
+        }
+        self.cipher(id, token).encrypt(value)
     }
 
-    fn decrypt(&self, id: &RecordId, token: Token, stored: &StoredResponse) -> Result<StoredResponse, StoreError> {
-        if self.accept_plain && !stored.is_sealed() {
-            Ok(stored.clone())
-        } else {
-            self.cipher(id, token).decrypt(stored)
+    /// Encrypts a step list. Its version stays readable, because the inner store compares versions.
+    fn encrypt_steps(&self, id: &RecordId, steps: &StoredResponse) -> Result<StoredResponse, StoreError> {
+        let sealed = self.encrypt(id, steps_token(), steps)?;
+        match steps.version() {
+            Some(version) => Ok(sealed.with_version(version)),
+            None => Ok(sealed),
         }
     }
 
-    /// Decrypts receipts. As with steps, a receipt that cannot be decrypted is returned sealed.
-    fn decrypt_receipts(&self, id: &RecordId, receipts: &[StoredResponse]) -> Vec<StoredResponse> {
-        let decrypt = |receipt: &StoredResponse| {
-            self.decrypt(id, receipts_token(), receipt)
-                .unwrap_or_else(|_| StoredResponse::sealed(receipt.status(), &[]))
-        };
-        receipts.iter().map(decrypt).collect()
+    /// Decrypts a value that is bound to this record and to `token`. A plain value is an error, unless the store
+    /// accepts plain values.
+    fn decrypt(&self, id: &RecordId, token: Token, stored: &StoredResponse) -> Result<StoredResponse, StoreError> {
+        if self.accept_plain && !stored.is_sealed() {
+            return Ok(stored.clone());
+        }
+        self.cipher(id, token).decrypt(stored)
     }
 
-    /// Encrypts a list of steps. Its version stays readable, because the inner store compares versions.
-    fn encrypt_steps(&self, id: &RecordId, steps: &StoredResponse) -> Result<StoredResponse, StoreError> {
-        let sealed = self.encrypt(id, steps_token(), steps)?;
-        Ok(match steps.version() {
-            Some(version) => sealed.with_version(version),
-            None => sealed,
-        })
-    }
-
-    /// Decrypts a record. Steps that cannot be decrypted are an error only if `needs_steps` is set. Otherwise they are
-    /// returned sealed, so that no run can use them, but the record can still be settled or released.
-    fn decrypt_record(&self, id: &RecordId, mut record: Record, needs_steps: bool) -> Result<Record, StoreError> {
+    /// Decrypts the response and the step list of a record.
+    fn decrypt_record(
+        &self,
+        id: &RecordId,
+        mut record: Record,
+        on_unreadable_steps: OnUnreadableSteps,
+    ) -> Result<Record, StoreError> {
         if let State::Completed(response) = &mut record.state {
             *response = self.decrypt(id, record.token, response)?;
         }
-        if let Some(steps) = &mut record.steps {
-            match self.decrypt(id, steps_token(), steps) {
-                Ok(decrypted) => *steps = decrypted,
-                Err(error) if needs_steps => return Err(error),
-                Err(_) if steps.is_sealed() => {}
-                // Unencrypted steps may be forged.
-                Err(_) => *steps = StoredResponse::sealed(steps.status(), &[]),
+
+        let Some(steps) = &mut record.steps else { return Ok(record) };
+        match (self.decrypt(id, steps_token(), steps), on_unreadable_steps) {
+            (Ok(decrypted), _) => *steps = decrypted,
+            (Err(error), OnUnreadableSteps::Fail) => return Err(error),
+            (Err(_), OnUnreadableSteps::ReturnSealed) => {
+                // Unencrypted steps may be forged, so no run may read them.
+                if !steps.is_sealed() {
+                    *steps = sealed_placeholder(steps);
+                }
             }
         }
         Ok(record)
     }
+
+    /// Decrypts receipts. A receipt that cannot be decrypted is returned sealed, so that no run can use it.
+    fn decrypt_receipts(&self, id: &RecordId, receipts: &[StoredResponse]) -> Vec<StoredResponse> {
+        receipts
+            .iter()
+            .map(|receipt| self.decrypt(id, receipts_token(), receipt).unwrap_or_else(|_| sealed_placeholder(receipt)))
+            .collect()
+    }
 }
 
-/// The token to which steps are bound. It is constant, because steps outlive the claim that wrote them.
+/// What happens if a record's step list cannot be decrypted.
+#[derive(Clone, Copy)]
+enum OnUnreadableSteps {
+    /// The store call fails.
+    Fail,
+    /// The record is returned with a sealed step list. No run can use the steps, but an operator can still settle or
+    /// release the record.
+    ReturnSealed,
+}
+
+/// Returns the token to which step lists are bound. It is constant, because steps outlive the claim that wrote them.
 fn steps_token() -> Token {
     Token::from_uuid(Uuid::nil())
 }
 
-/// The constant token to which receipts are bound, for the same reason.
+/// Returns the token to which receipts are bound. It is constant, because receipts outlive the claim that wrote them.
 fn receipts_token() -> Token {
     Token::from_uuid(Uuid::max())
+}
+
+/// Returns a sealed value without content, which stands in for a value that cannot be decrypted.
+fn sealed_placeholder(unreadable: &StoredResponse) -> StoredResponse {
+    StoredResponse::sealed(unreadable.status(), &[])
 }
 
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl<S: Store> Store for EncryptedStore<S> {
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        Ok(match self.store.claim(id, claim).await? {
-            // Only a retry needs the steps. A retry's first claim replaces no token, whereas the claim for settling
-            // always does.
-            Claimed::Existing(record) => {
-                Claimed::Existing(self.decrypt_record(id, record, claim.replaces.is_none())?)
-            }
-            acquired @ Claimed::Acquired { .. } => acquired,
-        })
+        let record = match self.store.claim(id, claim).await? {
+            Claimed::Acquired { attempt } => return Ok(Claimed::Acquired { attempt }),
+            Claimed::Existing(record) => record,
+        };
+
+        // Only a retry needs the steps. A retry's first claim replaces no token, whereas the claim with which an
+        // operator settles a record always does.
+        let on_unreadable_steps = match claim.replaces {
+            None => OnUnreadableSteps::Fail,
+            Some(_) => OnUnreadableSteps::ReturnSealed,
+        };
+        self.decrypt_record(id, record, on_unreadable_steps).map(Claimed::Existing)
     }
 
     async fn renew(
@@ -245,7 +278,8 @@ impl<S: Store> Store for EncryptedStore<S> {
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.store.lookup(id).await?.map(|record| self.decrypt_record(id, record, false)).transpose()
+        let Some(record) = self.store.lookup(id).await? else { return Ok(None) };
+        self.decrypt_record(id, record, OnUnreadableSteps::ReturnSealed).map(Some)
     }
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
@@ -263,11 +297,13 @@ impl<S: Store> Store for EncryptedStore<S> {
         name_hash: &str,
         receipt: &StoredResponse,
     ) -> Result<ReceiptStatement, StoreError> {
-        self.store.receipt_statement(id, token, name_hash, &self.encrypt(id, receipts_token(), receipt)?)
+        let sealed = self.encrypt(id, receipts_token(), receipt)?;
+        self.store.receipt_statement(id, token, name_hash, &sealed)
     }
 
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        Ok(self.store.receipts(id, token).await?.map(|receipts| self.decrypt_receipts(id, &receipts)))
+        let receipts = self.store.receipts(id, token).await?;
+        Ok(receipts.map(|receipts| self.decrypt_receipts(id, &receipts)))
     }
 
     async fn find_receipt(
@@ -276,7 +312,8 @@ impl<S: Store> Store for EncryptedStore<S> {
         token: Token,
         name_hash: &str,
     ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        Ok(self.store.find_receipt(id, token, name_hash).await?.map(|receipts| self.decrypt_receipts(id, &receipts)))
+        let receipts = self.store.find_receipt(id, token, name_hash).await?;
+        Ok(receipts.map(|receipts| self.decrypt_receipts(id, &receipts)))
     }
 
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
@@ -319,7 +356,7 @@ impl<S: Store> Store for EncryptedStore<S> {
 
 impl<S> FingerprintKeys for EncryptedStore<S> {
     fn current(&self) -> Option<u32> {
-        (!self.write_plain).then_some(self.keys.writes)
+        (!self.write_plain).then_some(self.keys.current)
     }
 
     fn keyed(&self, number: u32, id: &RecordId, plain: Fingerprint) -> Option<Fingerprint> {
@@ -338,33 +375,42 @@ impl<S: Inspect> Inspect for EncryptedStore<S> {
 
 impl<S: TransactionalStore> TransactionalStore for EncryptedStore<S> {
     fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
-        let inner = self.store.prepare(id, token, extensions);
-        if self.write_plain { inner } else { Box::new(EncryptedTransaction(inner, self.cipher(id, token))) }
+        let transaction = self.store.prepare(id, token, extensions);
+        if self.write_plain {
+            return transaction;
+        }
+        Box::new(EncryptedTransaction { transaction, cipher: self.cipher(id, token) })
     }
 }
 
+/// Wraps a transaction of the inner store, and encrypts the response that the transaction commits.
 #[derive(Debug)]
-struct EncryptedTransaction(Box<dyn StoreTransaction>, RecordCipher);
+struct EncryptedTransaction {
+    transaction: Box<dyn StoreTransaction>,
+    cipher: RecordCipher,
+}
 
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl StoreTransaction for EncryptedTransaction {
     async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError> {
-        match self.1.encrypt(response) {
-            Ok(sealed) => self.0.commit(&sealed, retention).await,
+        match self.cipher.encrypt(response) {
+            Ok(sealed) => self.transaction.commit(&sealed, retention).await,
+            // The layer commits again with a shorter response, so the transaction has to stay open.
             Err(error) if error.is_rejected() => Err(error),
+            // After any other error, `StoreTransaction::commit` promises a rollback.
             Err(error) => {
-                self.0.rollback().await;
+                self.transaction.rollback().await;
                 Err(error)
             }
         }
     }
 
     async fn rollback(&mut self) {
-        self.0.rollback().await;
+        self.transaction.rollback().await;
     }
 
     fn is_untouched(&self) -> bool {
-        self.0.is_untouched()
+        self.transaction.is_untouched()
     }
 }
