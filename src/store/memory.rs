@@ -1,6 +1,14 @@
 //! An in-memory store that is sharded, bounded and needs no background task.
+//!
+//! The hash of a record's ID selects its [`Shard`]. Each store call locks that shard, reads the clock and calls one of
+//! the shard's methods, which makes the call atomic. The clock is read under the lock, so that no record appears to
+//! have been created in the future.
+//!
+//! This file has the work that spans shards: removing expired records, evicting and listing. The limits apply to the
+//! whole store, so all shards count their records in one [`Room`].
 
 mod content;
+mod expiries;
 #[cfg(all(test, shuttle))]
 mod interleavings;
 mod room;
@@ -14,8 +22,9 @@ use tokio::{task::yield_now, time::Instant};
 pub use self::room::WhenFull;
 use self::{
     content::Content,
+    expiries::Moment,
     room::{NoRoom, Room, Shares},
-    shard::{Moment, Shard},
+    shard::{Amendment, Shard},
 };
 use crate::{
     response::StoredResponse,
@@ -33,10 +42,13 @@ use crate::{
 const SHARDS: usize = if cfg!(shuttle) { 2 } else { 64 };
 
 /// The number of expired records that a claim removes from its own shard, and again from one other shard.
-const PER_CLAIM: usize = 8;
+const EXPIRED_PER_CLAIM: usize = 8;
 
 /// The number of records that are removed or listed under one lock.
-const PER_LOCK: usize = 128;
+const RECORDS_PER_LOCK: usize = 128;
+
+const DEFAULT_MAX_RECORDS: usize = 1_000_000;
+const DEFAULT_MAX_BYTES: usize = 1 << 30;
 
 /// Stores records in this process's memory.
 ///
@@ -80,9 +92,10 @@ const PER_LOCK: usize = 128;
 #[doc(alias = "InMemoryStore")]
 pub struct MemoryStore {
     shards: Box<[Mutex<Shard>]>,
-    /// The shard from which the next claim removes expired records.
-    turn: AtomicUsize,
-    start: Instant,
+    /// Counts up to select the shard, besides its own, from which the next claim removes expired records.
+    next_shard_to_clean: AtomicUsize,
+    /// The time from which each [`Moment`] counts.
+    created_at: Instant,
     room: Room,
     when_full: WhenFull,
 }
@@ -97,9 +110,9 @@ impl MemoryStore {
     pub fn new() -> Self {
         Self {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            turn: AtomicUsize::new(0),
-            start: Instant::now(),
-            room: Room::new(1_000_000, 1 << 30),
+            next_shard_to_clean: AtomicUsize::new(0),
+            created_at: Instant::now(),
+            room: Room::new(DEFAULT_MAX_RECORDS, DEFAULT_MAX_BYTES),
             when_full: WhenFull::default(),
         }
     }
@@ -161,7 +174,10 @@ impl MemoryStore {
     pub fn scope_share(mut self, fraction: f64) -> Self {
         assert!(0.0 < fraction && fraction <= 1.0, "a share must be above 0 and at most 1, not {fraction}");
         let shares = Shares::new(fraction);
-        (0..SHARDS).for_each(|shard| self.shard(shard).count_in(&shares));
+        // The store may already have records.
+        for index in 0..SHARDS {
+            self.lock_shard(index).add_to_shares(&shares);
+        }
         self.room.shares = Some(shares);
         self
     }
@@ -196,38 +212,80 @@ impl MemoryStore {
     }
 
     fn now(&self) -> Moment {
-        Moment::try_from(self.start.elapsed().as_nanos()).unwrap_or(Moment::MAX)
+        Moment::try_from(self.created_at.elapsed().as_nanos()).unwrap_or(Moment::MAX)
     }
 
     /// Locks the shard of a record.
-    fn shard_of(&self, id: &RecordId) -> MutexGuard<'_, Shard> {
-        // The hash table in the shard uses the lowest and the highest bits.
-        self.shard((id.table_hash >> 32) as usize)
+    fn lock_shard_of(&self, id: &RecordId) -> MutexGuard<'_, Shard> {
+        // The middle bits select the shard, because the shard's hash table uses the lowest and the highest bits.
+        self.lock_shard((id.table_hash >> 32) as usize)
     }
 
-    /// Locks a shard. Poisoning is ignored, because a panic under the lock would be a bug in this file that leaves
-    /// other records intact.
-    fn shard(&self, number: usize) -> MutexGuard<'_, Shard> {
-        self.shards[number % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
+    /// Locks the shard at `index`, which wraps around at the number of shards.
+    fn lock_shard(&self, index: usize) -> MutexGuard<'_, Shard> {
+        // Poisoning is ignored, because a panic under the lock would be a bug that leaves other records intact.
+        self.shards[index % SHARDS].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Removes expired records from one shard, and returns their number. Their memory is freed after the lock is
-    /// released.
-    fn remove_expired(&self, shard: usize, now: Moment, limit: usize) -> usize {
-        let removed = self.shard(shard).remove_expired(now, limit, &self.room);
+    /// Removes at most `limit` expired records from one shard, and returns their number.
+    fn remove_expired(&self, shard_index: usize, now: Moment, limit: usize) -> usize {
+        // The lock ends with this statement, so freeing the records delays no other call.
+        let removed = self.lock_shard(shard_index).remove_expired(now, limit, &self.room);
         removed.len()
     }
 
     /// Removes expired records, or else evicts one if that is allowed. Returns whether a claim should try again.
     fn make_room(&self, reason: NoRoom, now: Moment) -> bool {
-        if (0..SHARDS).any(|shard| self.remove_expired(shard, now, PER_CLAIM) > 0) {
-            return true;
+        for index in 0..SHARDS {
+            let removed = self.remove_expired(index, now, EXPIRED_PER_CLAIM);
+            if removed > 0 {
+                return true;
+            }
         }
+
+        // Nothing is evicted for a scope that has used its share, or for a record that can never fit.
         if self.when_full == WhenFull::Refuse || reason != NoRoom::StoreFull {
             return false;
         }
-        let oldest = (0..SHARDS).filter_map(|shard| Some((self.shard(shard).first_completed()?, shard))).min();
-        oldest.map(|(expiry, shard)| self.shard(shard).evict(expiry, &self.room)).is_some()
+        self.evict_first_to_expire()
+    }
+
+    /// Tries to evict the completed record that would expire first. Returns `false` if no shard has a candidate.
+    fn evict_first_to_expire(&self) -> bool {
+        let candidates = (0..SHARDS).filter_map(|index| {
+            let expires_at = self.lock_shard(index).first_completed_expiry()?;
+            Some((expires_at, index))
+        });
+        let Some((expires_at, index)) = candidates.min() else { return false };
+
+        // The candidate may be gone by now. The claim then tries again, and finds either room or the next candidate.
+        let _evicted = self.lock_shard(index).evict(expires_at, &self.room);
+        true
+    }
+
+    /// Adds about `limit` records of one shard to a page, under one lock, and advances `position` beyond them.
+    ///
+    /// Returns how many records were read. That may exceed `limit`, because records with the same hash stay together.
+    fn list_chunk(
+        &self,
+        position: &mut ListPosition,
+        limit: usize,
+        filter: &Filter,
+        page: &mut Page,
+    ) -> Result<usize, StoreError> {
+        let mut shard = self.lock_shard(position.shard_index);
+        let now = self.now();
+        let entries = shard.list(position.next_hash, limit);
+        for entry in &entries {
+            page.add(filter, entry.summary(now))?;
+        }
+
+        let next_hash = entries.last().and_then(|last| last.hash().checked_add(1));
+        *position = match next_hash {
+            Some(next_hash) => ListPosition { shard_index: position.shard_index, next_hash },
+            None => ListPosition { shard_index: position.shard_index + 1, next_hash: 0 },
+        };
+        Ok(entries.len())
     }
 }
 
@@ -247,23 +305,27 @@ impl fmt::Debug for MemoryStore {
 impl Store for MemoryStore {
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
         loop {
-            let mut shard = self.shard_of(id);
-            // Every method reads the clock under the lock, so that no record appears to be created in the future.
+            let mut shard = self.lock_shard_of(id);
             let now = self.now();
-            let removed = shard.remove_expired(now, PER_CLAIM, &self.room);
+            let expired = shard.remove_expired(now, EXPIRED_PER_CLAIM, &self.room);
             let outcome = shard.claim(id, claim, now, &self.room);
+            // The lock is released first, so that freeing the expired records delays no other call.
             drop(shard);
-            drop(removed);
-            let reason = match outcome {
+            drop(expired);
+
+            match outcome {
                 Ok(claimed) => {
                     // Clean the other shards in rotation too, because some of them may get no claims.
-                    self.remove_expired(self.turn.fetch_add(1, Relaxed), now, PER_CLAIM);
+                    let other_shard = self.next_shard_to_clean.fetch_add(1, Relaxed);
+                    self.remove_expired(other_shard, now, EXPIRED_PER_CLAIM);
                     return Ok(claimed);
                 }
-                Err(reason) => reason,
-            };
-            if !self.make_room(reason, now) {
-                return Err(StoreError::full());
+                Err(reason) => {
+                    let should_retry = self.make_room(reason, now);
+                    if !should_retry {
+                        return Err(StoreError::full());
+                    }
+                }
             }
         }
     }
@@ -275,7 +337,7 @@ impl Store for MemoryStore {
         lease: Lease,
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
-        let mut shard = self.shard_of(id);
+        let mut shard = self.lock_shard_of(id);
         Ok(shard.renew(id, token, lease, steps, self.now(), &self.room))
     }
 
@@ -286,27 +348,27 @@ impl Store for MemoryStore {
         response: &StoredResponse,
         retention: Duration,
     ) -> Result<Fenced, StoreError> {
-        // Copied before taking the lock, because a response may be long.
+        // The response is copied before the lock is taken, because it may be long.
         let content = Content::completed(id, response);
-        let mut shard = self.shard_of(id);
+        let mut shard = self.lock_shard_of(id);
         Ok(shard.complete(id, token, content, retention, self.now(), &self.room))
     }
 
     async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        let mut shard = self.shard_of(id);
+        let mut shard = self.lock_shard_of(id);
         Ok(shard.release(id, token, self.now(), &self.room))
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        let mut shard = self.shard_of(id);
+        let mut shard = self.lock_shard_of(id);
         Ok(shard.lookup(id, self.now()))
     }
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
         let mut purged = 0;
-        for shard in 0..SHARDS {
+        for index in 0..SHARDS {
             while purged < limit {
-                let removed = self.remove_expired(shard, self.now(), PER_LOCK.min(limit - purged));
+                let removed = self.remove_expired(index, self.now(), RECORDS_PER_LOCK.min(limit - purged));
                 if removed == 0 {
                     break;
                 }
@@ -320,13 +382,13 @@ impl Store for MemoryStore {
 
     async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
         let content = Content::completed(id, replacement);
-        let mut shard = self.shard_of(id);
+        let mut shard = self.lock_shard_of(id);
         Ok(shard.erase(id, token, content, self.now(), &self.room))
     }
 
     async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        let mut shard = self.shard_of(id);
-        Ok(shard.remove_completed(id, token, self.now(), &self.room))
+        let mut shard = self.lock_shard_of(id);
+        Ok(shard.forget(id, token, self.now(), &self.room))
     }
 
     async fn amend(
@@ -337,9 +399,9 @@ impl Store for MemoryStore {
         response: &StoredResponse,
         retention: Duration,
     ) -> Result<Fenced, StoreError> {
-        let content = Content::completed(id, response);
-        let mut shard = self.shard_of(id);
-        Ok(shard.amend(id, [token, new_token], content, retention, self.now(), &self.room))
+        let amendment = Amendment { new_token, content: Content::completed(id, response), retention };
+        let mut shard = self.lock_shard_of(id);
+        Ok(shard.amend(id, token, amendment, self.now(), &self.room))
     }
 
     fn as_inspect(&self) -> Option<&dyn Inspect> {
@@ -355,43 +417,31 @@ impl Store for MemoryStore {
 #[async_trait]
 impl Inspect for MemoryStore {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
-        if let (Part::Key(key), Some(scope)) = (&filter.part, filter.wanted_scope()) {
+        // A listing of a single key needs only a lookup.
+        if let Part::Key(key) = &filter.part
+            && let Some(scope) = filter.wanted_scope()
+        {
             let id = RecordId::new(scope.clone(), key.clone());
-            let summary = self.shard_of(&id).summary(&id, self.now());
+            let summary = self.lock_shard_of(&id).summary(&id, self.now());
             let mut page = Page::default();
             page.add(filter, summary)?;
             return Ok(page);
         }
-        let place = |cursor: &Cursor| {
-            let (shard, hash) = cursor.as_str().split_once(' ')?;
-            Some((shard.parse().ok()?, hash.parse().ok()?))
+
+        let mut position = match after {
+            Some(cursor) => ListPosition::parse(cursor)
+                .ok_or_else(|| StoreError::rejected("the cursor belongs to another store"))?,
+            None => ListPosition { shard_index: 0, next_hash: 0 },
         };
-        let (mut shard, mut from) = match after {
-            Some(cursor) => place(cursor).ok_or_else(|| StoreError::rejected("the cursor belongs to another store"))?,
-            None => (0, 0),
-        };
-        let mut left = limit.max(1);
+        let mut remaining = limit.max(1);
         let mut page = Page::default();
-        while shard < SHARDS {
-            if left == 0 {
-                page.next = Some(Cursor::new(format!("{shard} {from}")));
+        while position.shard_index < SHARDS {
+            if remaining == 0 {
+                page.next = Some(position.to_cursor());
                 break;
             }
-            let last = {
-                let mut records = self.shard(shard);
-                let now = self.now();
-                let found = records.list(from, left.min(PER_LOCK));
-                // Records with the same hash are not split between pages.
-                left = left.saturating_sub(found.len());
-                for (_, entry) in &found {
-                    page.add(filter, entry.summary(now))?;
-                }
-                found.last().map(|(hash, _)| *hash)
-            };
-            (shard, from) = match last.and_then(|last| last.checked_add(1)) {
-                Some(next) => (shard, next),
-                None => (shard + 1, 0),
-            };
+            let read = self.list_chunk(&mut position, remaining.min(RECORDS_PER_LOCK), filter, &mut page)?;
+            remaining = remaining.saturating_sub(read);
             // Nothing else awaits here, so listing all records would block the thread.
             yield_now().await;
         }
@@ -399,6 +449,27 @@ impl Inspect for MemoryStore {
     }
 
     fn keep_abandoned<'a>(&'a self, id: &'a RecordId, token: Token, unsettled: Duration) -> Option<Keeping<'a>> {
-        Some(Box::pin(async move { Ok(self.shard_of(id).keep(id, token, unsettled, self.now())) }))
+        Some(Box::pin(async move {
+            let mut shard = self.lock_shard_of(id);
+            Ok(shard.keep_abandoned(id, token, unsettled, self.now()))
+        }))
+    }
+}
+
+/// Where a listing continues. A listing reads the shards in order, and each shard in the order of its records' hashes.
+struct ListPosition {
+    shard_index: usize,
+    /// The lowest hash in that shard that has not been read yet.
+    next_hash: u64,
+}
+
+impl ListPosition {
+    fn parse(cursor: &Cursor) -> Option<Self> {
+        let (shard_index, next_hash) = cursor.as_str().split_once(' ')?;
+        Some(Self { shard_index: shard_index.parse().ok()?, next_hash: next_hash.parse().ok()? })
+    }
+
+    fn to_cursor(&self) -> Cursor {
+        Cursor::new(format!("{} {}", self.shard_index, self.next_hash))
     }
 }

@@ -1,4 +1,7 @@
 //! The bytes of one record in memory: its scope, its key, and its steps or response.
+//!
+//! Each entry of a [`Shard`](super::Shard) has a [`Content`], whose length counts against the store's limits. The
+//! content has one form while the work runs, and a more compact one once the record is completed.
 
 use bytes::Bytes;
 
@@ -11,75 +14,103 @@ use crate::{
 /// The identity of a record, and its steps or its response if there are any.
 #[derive(Debug)]
 pub(super) enum Content {
-    // Boxed, because few runs have steps.
-    Claimed(RecordId, Option<Box<StoredResponse>>),
-    /// The scope, key and response, copied into one new allocation. The request's own allocations are then freed when
-    /// the request ends, and the next request can reuse them.
+    /// A record that is in flight or abandoned.
+    Claimed {
+        id: RecordId,
+        /// The step list is boxed, because few runs have one.
+        steps: Option<Box<StoredResponse>>,
+    },
+    /// A completed record.
     Completed {
+        /// The scope, the key and the encoded response, copied into one new allocation. The request's own allocations
+        /// are then freed when the request ends, and the next request can reuse them.
         bytes: Bytes,
-        scope: u32,
-        key: u16,
+        scope_len: u32,
+        key_len: u16,
     },
 }
 
+/// A view of a [`Content`] that is the same for both of its forms.
+struct Parts<'a> {
+    scope: &'a [u8],
+    key: &'a [u8],
+    /// The encoded response or step list. It is empty if the record has neither.
+    payload: &'a [u8],
+}
+
 impl Content {
+    /// Copies an ID and a response into the content of a completed record.
     pub(super) fn completed(id: &RecordId, response: &StoredResponse) -> Self {
-        let (scope, key) = (id.scope().as_str().as_bytes(), id.key().as_str().as_bytes());
-        let mut bytes = Vec::with_capacity(scope.len() + key.len() + response.as_encoded().len());
-        for part in [scope, key, response.as_encoded()] {
-            bytes.extend_from_slice(part);
-        }
+        let scope = id.scope().as_str().as_bytes();
+        let key = id.key().as_str().as_bytes();
+        let response = response.as_encoded();
+
+        let mut bytes = Vec::with_capacity(scope.len() + key.len() + response.len());
+        bytes.extend_from_slice(scope);
+        bytes.extend_from_slice(key);
+        bytes.extend_from_slice(response);
+
         Self::Completed {
             bytes: bytes.into(),
-            scope: u32::try_from(scope.len()).expect("a scope is shorter than 4 GiB"),
-            key: u16::try_from(key.len()).expect("a key has at most 1,024 characters"),
-        }
-    }
-
-    /// Returns the scope, the key, and the encoded response or steps, which are empty if there are none.
-    fn parts(&self) -> (&[u8], &[u8], &[u8]) {
-        match self {
-            Self::Claimed(id, steps) => {
-                let steps = steps.as_ref().map_or(&[][..], |steps| &steps.as_encoded()[..]);
-                (id.scope().as_str().as_bytes(), id.key().as_str().as_bytes(), steps)
-            }
-            Self::Completed { bytes, scope, key } => {
-                let (scope, rest) = bytes.split_at(*scope as usize);
-                let (key, response) = rest.split_at(usize::from(*key));
-                (scope, key, response)
-            }
+            scope_len: u32::try_from(scope.len()).expect("a scope is shorter than 4 GiB"),
+            key_len: u16::try_from(key.len()).expect("a key has at most 1,024 characters"),
         }
     }
 
     pub(super) fn scope(&self) -> &[u8] {
-        self.parts().0
+        self.parts().scope
     }
 
+    /// Returns the total length of the scope, the key, and the response or step list, in bytes.
     pub(super) fn len(&self) -> usize {
-        let (scope, key, response) = self.parts();
-        scope.len() + key.len() + response.len()
+        let Parts { scope, key, payload } = self.parts();
+        scope.len() + key.len() + payload.len()
     }
 
-    pub(super) fn is_of(&self, id: &RecordId) -> bool {
-        let (scope, key, _) = self.parts();
-        *key == *id.key().as_str().as_bytes() && *scope == *id.scope().as_str().as_bytes()
+    /// Returns whether this is the content of the record with this ID.
+    pub(super) fn has_id(&self, id: &RecordId) -> bool {
+        let Parts { scope, key, .. } = self.parts();
+        key == id.key().as_str().as_bytes() && scope == id.scope().as_str().as_bytes()
     }
 
-    pub(super) fn is_completed(&self) -> bool {
-        matches!(self, Self::Completed { .. })
-    }
-
+    /// Returns the step list, which a record has only until it is completed.
     pub(super) fn steps(&self) -> Option<&StoredResponse> {
-        if let Self::Claimed(_, steps) = self { steps.as_deref() } else { None }
+        match self {
+            Self::Claimed { steps, .. } => steps.as_deref(),
+            Self::Completed { .. } => None,
+        }
     }
 
+    /// Returns the response of a completed record, without copying its bytes.
     pub(super) fn response(&self) -> Option<StoredResponse> {
         let Self::Completed { bytes, .. } = self else { return None };
-        Some(StoredResponse::checked(bytes.slice_ref(self.parts().2)))
+        let encoded = bytes.slice_ref(self.parts().payload);
+        Some(StoredResponse::checked(encoded))
     }
 
-    pub(super) fn name(&self) -> Option<(Scope, IdempotencyKey)> {
-        let (scope, key, _) = self.parts();
-        Some((Scope::new(str::from_utf8(scope).ok()?), IdempotencyKey::from_stored(str::from_utf8(key).ok()?).ok()?))
+    /// Restores the scope and the key from their bytes. Returns `None` if either is not valid.
+    pub(super) fn scope_and_key(&self) -> Option<(Scope, IdempotencyKey)> {
+        let parts = self.parts();
+        let scope = str::from_utf8(parts.scope).ok()?;
+        let key = str::from_utf8(parts.key).ok()?;
+        Some((Scope::new(scope), IdempotencyKey::from_stored(key).ok()?))
+    }
+
+    fn parts(&self) -> Parts<'_> {
+        match self {
+            Self::Claimed { id, steps } => Parts {
+                scope: id.scope().as_str().as_bytes(),
+                key: id.key().as_str().as_bytes(),
+                payload: match steps {
+                    Some(steps) => steps.as_encoded(),
+                    None => &[],
+                },
+            },
+            Self::Completed { bytes, scope_len, key_len } => {
+                let (scope, rest) = bytes.split_at(*scope_len as usize);
+                let (key, payload) = rest.split_at(usize::from(*key_len));
+                Parts { scope, key, payload }
+            }
+        }
     }
 }

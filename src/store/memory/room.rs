@@ -1,4 +1,8 @@
 //! Tracks a memory store's size, in total and per scope, and enforces its limits.
+//!
+//! All shards share one [`Room`]. A shard asks it to admit each new record, and reports when a record changes its size
+//! or is removed. Only a new record can be rejected. The totals are atomic, so the shards share no lock unless the user
+//! has limited each scope to its [share](Shares).
 
 use std::{collections::HashMap, fmt, sync::PoisonError};
 
@@ -7,7 +11,7 @@ use crate::task::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-/// The size of a record in addition to its scope, key and response.
+/// The bytes that are counted for each record in addition to its scope, key and response.
 pub(super) const OVERHEAD: usize = 256;
 
 /// What a full [`MemoryStore`](crate::MemoryStore) does with a new key.
@@ -25,20 +29,24 @@ pub enum WhenFull {
     EvictOldestCompleted,
 }
 
-/// Accepts new records up to the limits.
+/// The limits of a memory store, and how much of them its records use.
 #[derive(Debug)]
 pub(super) struct Room {
     pub(super) max_records: usize,
     pub(super) max_bytes: usize,
     pub(super) records: AtomicUsize,
+    /// The size of all records, including their [`OVERHEAD`]. It can exceed `max_bytes` after a record has grown.
     pub(super) bytes: AtomicUsize,
+    /// The limits for each scope, if the user has set any.
     pub(super) shares: Option<Shares>,
 }
 
 /// Why a new record does not fit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NoRoom {
+    /// The record would exceed a limit of the whole store.
     StoreFull,
+    /// The record would exceed the share of its scope.
     ShareUsed,
     /// The record would not fit even if the store were empty.
     TooLarge,
@@ -47,10 +55,11 @@ pub(super) enum NoRoom {
 /// What each scope has used, and the fraction of the limits that it may use.
 pub(super) struct Shares {
     fraction: f64,
-    /// Locked after a shard, never before one.
+    /// The usage of each scope that has records. To avoid a deadlock, no shard is locked while this lock is held.
     used: Mutex<HashMap<Box<[u8]>, Usage>>,
 }
 
+/// The number and the total size of one scope's records.
 #[derive(Clone, Copy, Default)]
 struct Usage {
     records: usize,
@@ -62,56 +71,73 @@ impl Room {
         Self { max_records, max_bytes, records: AtomicUsize::new(0), bytes: AtomicUsize::new(0), shares: None }
     }
 
-    /// Reserves space for a new record whose scope and key have `length` bytes.
-    pub(super) fn admit(&self, scope: &[u8], length: usize) -> Result<(), NoRoom> {
-        let bytes = OVERHEAD + length;
-        let Some(shares) = &self.shares else { return self.reserve(bytes) };
-        shares.update(scope, |used| {
-            let fits = |amount: usize, max: usize| amount as f64 <= (max as f64 * shares.fraction).round();
-            let after = Usage { records: used.records + 1, bytes: used.bytes + bytes };
-            if used.records > 0 && !(fits(after.records, self.max_records) && fits(after.bytes, self.max_bytes)) {
+    /// Reserves space for a new record whose scope and key have `len` bytes.
+    pub(super) fn admit(&self, scope: &[u8], len: usize) -> Result<(), NoRoom> {
+        let bytes = OVERHEAD + len;
+        let Some(shares) = &self.shares else {
+            return self.reserve_in_totals(bytes);
+        };
+
+        shares.update(scope, |usage| {
+            // A scope can always hold one record, however small its share is.
+            let is_first_record = usage.records == 0;
+            let fits_share = shares.allows(usage.records + 1, self.max_records)
+                && shares.allows(usage.bytes + bytes, self.max_bytes);
+            if !is_first_record && !fits_share {
                 return Err(NoRoom::ShareUsed);
             }
-            self.reserve(bytes).map(|()| *used = after)
+
+            self.reserve_in_totals(bytes)?;
+            usage.add_record(bytes);
+            Ok(())
         })
     }
 
-    fn reserve(&self, bytes: usize) -> Result<(), NoRoom> {
-        let add = |counter: &AtomicUsize, amount: usize, max: usize| {
-            let sum = |now: usize| now.checked_add(amount).filter(|sum| *sum <= max);
-            counter.fetch_update(Relaxed, Relaxed, sum).map(drop).map_err(|_| NoRoom::StoreFull)
-        };
+    /// Adds a record of this size to the store's totals, unless that would exceed a limit.
+    fn reserve_in_totals(&self, bytes: usize) -> Result<(), NoRoom> {
         if bytes > self.max_bytes {
             return Err(NoRoom::TooLarge);
         }
-        add(&self.records, 1, self.max_records)?;
-        add(&self.bytes, bytes, self.max_bytes).inspect_err(|_| {
+        if !try_add(&self.records, 1, self.max_records) {
+            return Err(NoRoom::StoreFull);
+        }
+        if !try_add(&self.bytes, bytes, self.max_bytes) {
+            // The record has already been counted, so that has to be undone.
             self.records.fetch_sub(1, Relaxed);
-        })
+            return Err(NoRoom::StoreFull);
+        }
+        Ok(())
     }
 
     /// Changes the size of a record. This ignores the limits, because the response of a handler that has run must not
     /// be lost.
-    pub(super) fn resize(&self, scope: &[u8], from: usize, to: usize) {
-        if from < to {
-            self.bytes.fetch_add(to - from, Relaxed);
+    pub(super) fn resize(&self, scope: &[u8], old_len: usize, new_len: usize) {
+        if old_len < new_len {
+            self.bytes.fetch_add(new_len - old_len, Relaxed);
         } else {
-            self.bytes.fetch_sub(from - to, Relaxed);
+            self.bytes.fetch_sub(old_len - new_len, Relaxed);
         }
+
         if let Some(shares) = &self.shares {
-            shares.update(scope, |used| used.bytes = used.bytes - from + to);
+            shares.update(scope, |usage| usage.bytes = usage.bytes - old_len + new_len);
         }
     }
 
-    /// Releases the space of a record whose scope, key and response have `length` bytes.
-    pub(super) fn release(&self, scope: &[u8], length: usize) {
-        let bytes = OVERHEAD + length;
+    /// Releases the space of a record whose scope, key and response have `len` bytes.
+    pub(super) fn release(&self, scope: &[u8], len: usize) {
+        let bytes = OVERHEAD + len;
         self.records.fetch_sub(1, Relaxed);
         self.bytes.fetch_sub(bytes, Relaxed);
+
         if let Some(shares) = &self.shares {
-            shares.update(scope, |used| *used = Usage { records: used.records - 1, bytes: used.bytes - bytes });
+            shares.update(scope, |usage| usage.remove_record(bytes));
         }
     }
+}
+
+/// Atomically adds `amount` to a counter unless the sum would exceed `max`. Returns whether the counter was changed.
+fn try_add(counter: &AtomicUsize, amount: usize, max: usize) -> bool {
+    counter.fetch_update(Relaxed, Relaxed, |current| current.checked_add(amount).filter(|sum| *sum <= max)).is_ok()
 }
 
 impl Shares {
@@ -119,20 +145,40 @@ impl Shares {
         Self { fraction, used: Mutex::default() }
     }
 
-    /// Counts a record that the store already has.
-    pub(super) fn count(&self, scope: &[u8], length: usize) {
-        self.update(scope, |used| *used = Usage { records: used.records + 1, bytes: used.bytes + OVERHEAD + length });
+    /// Counts a record that the store already has, even if that exceeds the share of its scope.
+    pub(super) fn add_record(&self, scope: &[u8], len: usize) {
+        self.update(scope, |usage| usage.add_record(OVERHEAD + len));
     }
 
-    /// Changes the usage of a scope. The counter of a scope without records is removed.
+    /// Returns whether one scope may use `amount` of a resource that is limited to `store_limit` in the whole store.
+    fn allows(&self, amount: usize, store_limit: usize) -> bool {
+        let share = (store_limit as f64 * self.fraction).round();
+        amount as f64 <= share
+    }
+
+    /// Calls `change` with the usage of a scope, under the lock.
     fn update<T>(&self, scope: &[u8], change: impl FnOnce(&mut Usage) -> T) -> T {
         let mut scopes = self.used.lock().unwrap_or_else(PoisonError::into_inner);
-        let (name, mut used) = scopes.remove_entry(scope).unwrap_or_else(|| (scope.into(), Usage::default()));
-        let result = change(&mut used);
-        if used.records > 0 {
-            scopes.insert(name, used);
+        let (scope, mut usage) = scopes.remove_entry(scope).unwrap_or_else(|| (scope.into(), Usage::default()));
+        let result = change(&mut usage);
+
+        // A scope without records is not put back, or the map would grow with every scope that was ever seen.
+        if usage.records > 0 {
+            scopes.insert(scope, usage);
         }
         result
+    }
+}
+
+impl Usage {
+    fn add_record(&mut self, bytes: usize) {
+        self.records += 1;
+        self.bytes += bytes;
+    }
+
+    fn remove_record(&mut self, bytes: usize) {
+        self.records -= 1;
+        self.bytes -= bytes;
     }
 }
 
