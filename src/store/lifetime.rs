@@ -1,7 +1,11 @@
 //! Reads and writes the states that a record stores as a lifetime, so that they need no column.
 //!
-//! The lifetime is the time for which an abandoned record is kept after its lease. So code that changes a lifetime also
-//! changes the record's state. All of these values are stored data.
+//! The *lifetime* is the time for which an abandoned record is kept after its [lease](../../ARCHITECTURE.md#glossary).
+//! Lifetimes of 50 years or more are *markers*, each of which stands for a state. So code that changes a lifetime also
+//! changes the record's state.
+//!
+//! The engine and the recovery scan use only [`Kept`], which this module converts to a [`Lease`] and from a listed
+//! [`Summary`]. All of these values are stored data:
 //!
 //! | years | state | since |
 //! | --- | --- | --- |
@@ -18,10 +22,25 @@ use std::{ops::Range, time::Duration};
 
 use super::{Lease, Phase, Summary};
 
+/// Any shorter lifetime is an ordinary TTL.
 const LOWEST_MARKER: Duration = years(50);
+
+// The markers from the table in the module's documentation.
 const UNTIL_FINISHED: Duration = years(100);
+#[cfg(feature = "redis")]
+const UNTIL_FINISHED_ON_REDIS: Duration = years(99);
 const LONG_RETENTION: Duration = years(150);
 const WITHOUT_WORK: Range<Duration> = years(160)..years(210);
+
+/// The states that have one fixed marker each.
+const FIXED_MARKERS: [Kept; 6] = [
+    Kept::UntilFinished,
+    Kept::ForLongRetention,
+    Kept::Stuck(Stuck::NoRecovery),
+    Kept::Stuck(Stuck::StepTooOld),
+    Kept::Stuck(Stuck::Blocked),
+    Kept::Stuck(Stuck::WrongResult),
+];
 
 /// The tolerance when comparing lifetimes. A store reads its clock several times for a record, and some versions round.
 const TOLERANCE: Duration = Duration::from_secs(24 * 60 * 60);
@@ -30,34 +49,49 @@ const TOLERANCE: Duration = Duration::from_secs(24 * 60 * 60);
 /// kept for at least this long.
 pub(crate) const LATE_RETRIES: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// The range, from now, that contains the `purge_at` of a marked record. The purge's index finds these records without
-/// reading any others, and completing a record removes its mark. The range is deliberately unusual, because completed
-/// records with such a retention would look marked too.
+/// The range, from now, that contains the `purge_at` of a record which a SQL store has *marked* for the recovery scan.
+///
+/// The purge's index finds these records without reading any others, and completing a record removes its mark. The
+/// range is deliberately unusual, because completed records with such a retention would look marked too.
 pub(crate) const MARKED: Range<Duration> = years(61)..years(68);
+
+/// The time until the `purge_at` of a record that has just been marked. It stays within [`MARKED`] for six years.
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+const NEW_MARK: Duration = years(67);
 
 /// How long an abandoned record is kept, from shortest to longest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kept {
+    /// The record expires after this time.
     For(Duration),
-    /// The work may be partially completed. Unlike with `ForEver`, the scan may remove the record if it has no steps. A
-    /// TTL is unsafe, because a receipt cannot extend its record's life, and a service may be down for any time.
+    /// The record is kept until its work is finished, because that work may be partially completed.
+    ///
+    /// A TTL is unsafe, because a receipt cannot extend its record's life, and a service may be down for any time.
+    /// Unlike with `ForEver`, the recovery scan may remove the record if it has no steps.
     UntilFinished,
-    /// For a retention that is long enough to be mistaken for another state.
+    /// The record has a retention that is long enough to be mistaken for a marker.
     ForLongRetention,
-    /// Until the work is finished, but the scan deletes the record after this time if it has no work. A real expiry
-    /// could not have a mark, so the scan would take hours to find a blocked key in a large table.
+    /// The record is kept until its work is finished, but the recovery scan deletes it after this time if it has no
+    /// work.
+    ///
+    /// A record with a real expiry could not be [marked](MARKED), so the scan would take hours to find a blocked key in
+    /// a large table.
     WithoutWork(Duration),
+    /// The record is kept because no recovery can finish its work.
     Stuck(Stuck),
-    /// Until the key is settled.
+    /// The record is kept until its key is settled.
     ForEver,
 }
 
-/// Why no recovery can finish a key's work. As a lifetime, it rewrites no steps, and every claim removes it.
+/// Why no recovery can finish a key's work.
 ///
-/// Each value is that lifetime in years. A reason can only replace one with a lower value.
+/// The reason is stored as a lifetime, so that setting it rewrites no steps, and every claim removes it. Each value is
+/// that lifetime in years. A reason can only replace one with a lower value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stuck {
+    /// No recovery function is responsible for the work.
     NoRecovery = 211,
+    /// An unfinished step is too old to be called again.
     StepTooOld = 212,
     /// `Refuse` or `ask` blocks the key.
     Blocked = 213,
@@ -71,44 +105,52 @@ impl Kept {
         if time < LOWEST_MARKER { Self::For(time) } else { Self::ForLongRetention }
     }
 
+    /// Returns the state of a listed record.
     pub(crate) fn of(summary: &Summary) -> Self {
-        summary.stuck.map_or_else(|| Self::read(summary.phase, summary.expires_in), Self::Stuck)
+        // The summary of a stuck key says that it never expires, so its lifetime no longer shows the reason.
+        match summary.stuck {
+            Some(reason) => Self::Stuck(reason),
+            None => Self::read(summary.phase, summary.expires_in),
+        }
     }
 
-    /// A record that is not abandoned has a lifetime of zero.
+    /// Decodes the state from the times that a store reports. A record that is not abandoned has a lifetime of zero.
     pub(super) fn read(phase: Phase, expires_in: Duration) -> Self {
         let Phase::Abandoned { since } = phase else { return Self::For(Duration::ZERO) };
         let lifetime = since.saturating_add(expires_in);
+
         if lifetime < LOWEST_MARKER {
             return Self::For(lifetime);
         }
         if WITHOUT_WORK.contains(&lifetime) {
-            return Self::WithoutWork(Duration::from_secs(((lifetime - WITHOUT_WORK.start).as_secs() + 30) / 60 * 60));
+            // Whole minutes were written, so rounding removes the imprecision of the store's times.
+            return Self::WithoutWork(round_to_minutes(lifetime - WITHOUT_WORK.start));
         }
-        let stuck = [Stuck::NoRecovery, Stuck::StepTooOld, Stuck::Blocked, Stuck::WrongResult].map(Self::Stuck);
-        let mut states = [Self::UntilFinished, Self::ForLongRetention].into_iter().chain(stuck);
-        states.find(|state| lifetime.abs_diff(state.lifetime()) < TOLERANCE).unwrap_or(Self::ForEver)
+        FIXED_MARKERS.into_iter().find(|state| lifetime.abs_diff(state.lifetime()) < TOLERANCE).unwrap_or(Self::ForEver)
     }
 
+    /// Encodes the state as the lifetime that a store saves.
     pub(crate) fn lifetime(self) -> Duration {
         match self {
             Self::For(time) => time,
             Self::UntilFinished => UNTIL_FINISHED,
-            Self::WithoutWork(time) if time < LOWEST_MARKER - TOLERANCE => {
-                WITHOUT_WORK.start + Duration::from_secs(time.as_secs().next_multiple_of(60))
+            Self::ForLongRetention => LONG_RETENTION,
+            Self::WithoutWork(time) => {
+                let longest_time = WITHOUT_WORK.end - WITHOUT_WORK.start - TOLERANCE;
+                if time < longest_time { WITHOUT_WORK.start + round_up_to_minutes(time) } else { LONG_RETENTION }
             }
-            Self::WithoutWork(_) | Self::ForLongRetention => LONG_RETENTION,
             Self::Stuck(reason) => years(reason as u64),
             Self::ForEver => Duration::MAX,
         }
     }
 
-    /// Returns how long after its lease the recovery scan may delete the record if it has no work.
+    /// Returns how long after its lease the recovery scan may delete the record if it has no work. Returns `None` if
+    /// the record expires by itself, or has to stay.
     pub(crate) fn without_work(self) -> Option<Duration> {
         match self {
             Self::UntilFinished => Some(LATE_RETRIES),
             Self::WithoutWork(time) => Some(time),
-            _ => None,
+            Self::For(_) | Self::ForLongRetention | Self::Stuck(_) | Self::ForEver => None,
         }
     }
 }
@@ -126,38 +168,43 @@ impl Stuck {
 }
 
 impl Lease {
+    /// Creates a lease of this length, after which the record is kept as `kept` says.
     pub(crate) fn new(term: Duration, kept: Kept) -> Self {
         Self { term, unsettled: kept.lifetime() }
     }
 
+    /// Sets how long the record is kept after the lease.
     pub(crate) fn keep(&mut self, kept: Kept) {
         self.unsettled = kept.lifetime();
     }
 
+    /// Extends how long the record is kept after the lease, but never shortens it.
     pub(crate) fn keep_at_least(&mut self, kept: Kept) {
         self.unsettled = self.unsettled.max(kept.lifetime());
     }
 }
 
-/// Returns the time until `purge_at` for a record that is kept for `unsettled` after its lease.
+/// Returns the time until `purge_at` for a record that is kept for `unsettled` after its lease. A record that is kept
+/// at least until its work is finished gets the [mark](MARKED) instead.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 pub(crate) fn purge_after(unsettled: Duration) -> Duration {
-    if unsettled >= UNTIL_FINISHED { years(67) } else { unsettled }
+    if unsettled >= UNTIL_FINISHED { NEW_MARK } else { unsettled }
 }
 
 /// Returns the lifetime as Redis stores it.
 #[cfg(feature = "redis")]
 pub(super) fn to_redis(unsettled: Duration) -> Duration {
-    if unsettled == UNTIL_FINISHED { years(99) } else { unsettled }
+    if unsettled == UNTIL_FINISHED { UNTIL_FINISHED_ON_REDIS } else { unsettled }
 }
 
-/// Converts the TTL of a record with this stored lifetime into the time that the other stores report.
+/// Converts the TTL of a Redis record with the lifetime `stored` into the time that the other stores would report.
 #[cfg(feature = "redis")]
-pub(super) fn from_redis(stored: Duration, left: Duration) -> Duration {
+pub(super) fn from_redis(stored: Duration, ttl: Duration) -> Duration {
     match stored {
+        // Up to 0.1.5, this lifetime meant "forever" on Redis.
         UNTIL_FINISHED => Duration::MAX,
-        _ if stored == to_redis(UNTIL_FINISHED) => left.saturating_add(UNTIL_FINISHED - stored),
-        _ => left,
+        UNTIL_FINISHED_ON_REDIS => ttl.saturating_add(UNTIL_FINISHED - UNTIL_FINISHED_ON_REDIS),
+        _ => ttl,
     }
 }
 
@@ -174,7 +221,21 @@ pub fn expiry_without_work(summary: &Summary) -> Duration {
 /// retention. Returns `None` if the record does not show such a time.
 #[must_use]
 pub fn recorded_retention(summary: &Summary) -> Option<Duration> {
-    if let Kept::For(time) | Kept::WithoutWork(time) = Kept::of(summary) { Some(time) } else { None }
+    match Kept::of(summary) {
+        Kept::For(time) | Kept::WithoutWork(time) => Some(time),
+        Kept::UntilFinished | Kept::ForLongRetention | Kept::Stuck(_) | Kept::ForEver => None,
+    }
+}
+
+/// Rounds the whole seconds of a time to the nearest minute.
+fn round_to_minutes(time: Duration) -> Duration {
+    let minutes = (time.as_secs() + 30) / 60;
+    Duration::from_secs(minutes * 60)
+}
+
+/// Rounds the whole seconds of a time up to a minute.
+fn round_up_to_minutes(time: Duration) -> Duration {
+    Duration::from_secs(time.as_secs().next_multiple_of(60))
 }
 
 const fn years(count: u64) -> Duration {

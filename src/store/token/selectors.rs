@@ -1,8 +1,11 @@
 //! The mark in a fencing token that tells requests for different tenants, positions or modes apart.
 //!
-//! Such requests have the same fingerprint if they differ only in their *selectors*, which are headers. A fingerprint
-//! cannot cover more, because step keys depend on it. The mark is stored data, and fills the token's last seven bytes:
-//! a label of three bytes, then two for the tenant, and two for the other selectors.
+//! A [selector](../../../ARCHITECTURE.md#glossary) is a header such as `X-Tenant-Id` or `Dry-Run`. Requests that differ
+//! only in their selectors have the same fingerprint, which cannot cover more because step keys depend on it. So the
+//! layer puts a [`SelectorMark`] into the token of its claim, and a retry with a different mark is a mismatch.
+//!
+//! The mark is stored data, and fills the token's last seven bytes: a label of three bytes, then two for the tenant,
+//! and two for the other selectors.
 
 use crate::fingerprint::Fingerprint;
 
@@ -39,6 +42,7 @@ impl SelectorMark {
     /// The number of bytes that the mark takes.
     pub(super) const LEN: usize = 7;
 
+    /// Returns the mark for a request with these selectors.
     pub(crate) fn of(selectors: Selectors) -> Self {
         Self { tenant: shorten(selectors.tenant), action: shorten(selectors.action) }
     }
@@ -57,12 +61,14 @@ impl SelectorMark {
         None
     }
 
-    /// Returns the mark for a retry that continues a record. If the retry names no tenant, the record keeps its own,
-    /// or any tenant could continue it afterwards.
+    /// Returns the mark for a retry that continues a record with the mark `previous`.
+    ///
+    /// If the retry names no tenant, the record keeps its own. Otherwise any tenant could continue it afterwards.
     pub(super) fn succeeding(self, previous: Self) -> Self {
         if self.tenant == ABSENT { Self { tenant: previous.tenant, ..self } } else { self }
     }
 
+    /// Reads the mark from the last bytes of a token. Returns `None` if they do not start with the label.
     pub(super) fn decode(bytes: [u8; Self::LEN]) -> Option<Self> {
         let [label @ .., tenant_high, tenant_low, action_high, action_low] = bytes;
         if label != LABEL {
@@ -74,6 +80,7 @@ impl SelectorMark {
         })
     }
 
+    /// Returns the last bytes of a token that has this mark.
     pub(crate) fn encode(self) -> [u8; Self::LEN] {
         let [tenant_high, tenant_low] = self.tenant.to_be_bytes();
         let [action_high, action_low] = self.action.to_be_bytes();
