@@ -1,4 +1,10 @@
 //! The error that every store method returns.
+//!
+//! The engine reacts to the [`Kind`] of a [`StoreError`]. The database stores also attach a [`Retry`] to an error,
+//! which tells their batcher whether to resend the call first.
+//!
+//! The cause of an error usually comes from a driver, and may quote a key or a body. [`Unfit`] and [`Diagnosed`] are
+//! causes that this crate creates itself, and whose text `observe/cause.rs` therefore logs in full.
 
 use std::{error::Error as StdError, fmt, sync::Arc};
 
@@ -32,6 +38,7 @@ pub struct StoreError {
     retry: Retry,
 }
 
+/// The kind of a [`StoreError`]. The constructor with the same name describes each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Unavailable,
@@ -44,9 +51,9 @@ enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(dead_code, reason = "each store has some of them")]
 pub(crate) enum Retry {
-    /// No retry, because every call would fail in the same way.
+    /// The call is not retried, because every call would fail in the same way.
     Never,
-    /// A conflict such as a deadlock. Nothing was written, and the sender retries a few times.
+    /// The call has met a conflict such as a deadlock. Nothing was written, and the sender retries a few times.
     Conflict,
     /// One call in the batch caused the failure, so each call is resent on its own.
     SplitBatch,
@@ -89,41 +96,6 @@ impl StoreError {
         Self::new(Kind::Damaged, cause.into())
     }
 
-    fn new(kind: Kind, cause: Box<dyn StdError + Send + Sync>) -> Self {
-        Self { kind, source: Some(Arc::from(cause)), retry: Retry::Never }
-    }
-
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite", shuttle))]
-    pub(crate) fn with(self, retry: Retry) -> Self {
-        Self { retry, ..self }
-    }
-
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite", shuttle))]
-    pub(crate) fn retry(&self) -> Retry {
-        self.retry
-    }
-
-    /// Makes a rejection retryable. After a transaction has failed, the same write may succeed in a new transaction.
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
-    pub(crate) fn into_unavailable(self) -> Self {
-        Self { kind: Kind::Unavailable, ..self }
-    }
-
-    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
-    pub(crate) fn into_rejected(self) -> Self {
-        Self { kind: Kind::Rejected, ..self }
-    }
-
-    /// Returns the name of the kind.
-    pub(crate) fn name(&self) -> &'static str {
-        match self.kind {
-            Kind::Unavailable => "unavailable",
-            Kind::Full => "full",
-            Kind::Rejected => "rejected",
-            Kind::Damaged => "damaged",
-        }
-    }
-
     /// Returns whether the store was unreachable, timed out or failed in another way.
     #[must_use]
     pub fn is_unavailable(&self) -> bool {
@@ -147,47 +119,59 @@ impl StoreError {
     pub fn is_damaged(&self) -> bool {
         self.kind == Kind::Damaged
     }
-}
 
-/// Why an operator's command does not apply to a record. A `StoreError` with this cause displays this text.
-#[derive(Debug)]
-pub(crate) struct Unfit(pub(crate) String);
+    fn new(kind: Kind, cause: Box<dyn StdError + Send + Sync>) -> Self {
+        Self { kind, source: Some(Arc::from(cause)), retry: Retry::Never }
+    }
 
-impl StoreError {
+    /// Sets how the batcher may retry the call that has failed.
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite", shuttle))]
+    pub(crate) fn with(self, retry: Retry) -> Self {
+        Self { retry, ..self }
+    }
+
+    /// Returns how the batcher may retry the call that has failed.
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite", shuttle))]
+    pub(crate) fn retry(&self) -> Retry {
+        self.retry
+    }
+
+    /// Makes the error retryable. After a transaction has failed, the same write may succeed in a new transaction.
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+    pub(crate) fn into_unavailable(self) -> Self {
+        Self { kind: Kind::Unavailable, ..self }
+    }
+
+    /// Makes the error a rejection, for a write whose own values would make every retry fail too.
+    #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
+    pub(crate) fn into_rejected(self) -> Self {
+        Self { kind: Kind::Rejected, ..self }
+    }
+
+    /// Returns the name of the error's kind, as log events show it.
+    pub(crate) fn name(&self) -> &'static str {
+        match self.kind {
+            Kind::Unavailable => "unavailable",
+            Kind::Full => "full",
+            Kind::Rejected => "rejected",
+            Kind::Damaged => "damaged",
+        }
+    }
+
     /// Returns whether the call was never sent, because the crate has found a fault that an operator has to correct.
     pub(crate) fn is_unfit(&self) -> bool {
-        self.source().is_some_and(<dyn StdError>::is::<Unfit>)
+        self.unfit_cause().is_some()
+    }
+
+    fn unfit_cause(&self) -> Option<&Unfit> {
+        self.source()?.downcast_ref()
     }
 }
-
-impl fmt::Display for Unfit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl StdError for Unfit {}
-
-/// A cause that this crate has found itself. Its text is logged, so it must not quote a key, a scope or a body.
-#[derive(Debug)]
-pub(crate) struct Diagnosed(String);
-
-pub(crate) fn diagnosed(text: impl Into<String>) -> Diagnosed {
-    Diagnosed(text.into())
-}
-
-impl fmt::Display for Diagnosed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl StdError for Diagnosed {}
 
 impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(unfit) = self.source().and_then(|cause| cause.downcast_ref::<Unfit>()) {
-            return unfit.fmt(f);
+        if let Some(cause) = self.unfit_cause() {
+            return cause.fmt(f);
         }
         f.write_str(match self.kind {
             Kind::Unavailable => "the idempotency store is unavailable",
@@ -200,6 +184,39 @@ impl fmt::Display for StoreError {
 
 impl StdError for StoreError {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        self.source.as_deref().map(|source| source as _)
+        let source = self.source.as_deref()?;
+        Some(source)
     }
 }
+
+/// A fault that an operator has to correct, such as a command that does not apply to its record, or a Redis server that
+/// may evict records.
+///
+/// A [`StoreError`] with this cause displays the cause's text instead of its own.
+#[derive(Debug)]
+pub(crate) struct Unfit(pub(crate) String);
+
+impl fmt::Display for Unfit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl StdError for Unfit {}
+
+/// A cause that this crate has found itself, and not received from a driver.
+#[derive(Debug)]
+pub(crate) struct Diagnosed(String);
+
+/// Creates a cause whose text is logged, so the text must not quote a key, a scope or a body.
+pub(crate) fn diagnosed(text: impl Into<String>) -> Diagnosed {
+    Diagnosed(text.into())
+}
+
+impl fmt::Display for Diagnosed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl StdError for Diagnosed {}

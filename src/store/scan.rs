@@ -1,14 +1,21 @@
 //! What the recovery scan asks of the listing of a built-in store.
+//!
+//! The [recovery scan](../../ARCHITECTURE.md#glossary) looks for a few abandoned records among millions of completed
+//! ones. To avoid reading them all, it puts a [`Part`] into the [`Filter`](super::Filter) of its listings. Each
+//! [`Page`](super::Page) reports the store's [`Marks`], from which the scan learns which parts are worth asking for.
 
 use std::{ops::Range, time::Duration};
+
+use crate::key::IdempotencyKey;
 
 /// When a store [marks](super::lifetime::MARKED) the records of a layer that has a recovery scan.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[allow(dead_code, reason = "only some stores have marks")]
 pub(crate) enum Marks {
-    /// The store does not support [`Part::PurgedIn`].
+    /// The store has no marks, and does not support [`Part::PurgedIn`].
     #[default]
     None,
+    /// A record gets its mark when it is claimed.
     AtClaim,
     /// A new record usually gets its mark only with its first renewal.
     AtRenewal,
@@ -18,12 +25,18 @@ pub(crate) enum Marks {
 #[derive(Debug, Clone, Default)]
 #[allow(dead_code, reason = "only some stores know parts")]
 pub(crate) enum Part {
+    /// All records, from the beginning.
     #[default]
     All,
-    /// All records, starting at a position that `random` selects. Most completed records expire within `retention`.
-    FromAnywhere { random: u64, retention: Duration },
+    /// The records from a random position onwards.
+    FromAnywhere {
+        /// The random number that selects the position.
+        random: u64,
+        /// The time within which most completed records expire. A SQL store picks a record by its time of expiry.
+        retention: Duration,
+    },
     /// The records whose `purge_at` is in this range from now. A record may appear on two pages.
     PurgedIn(Range<Duration>),
     /// The record with this key, in the filter's scope.
-    Key(crate::key::IdempotencyKey),
+    Key(IdempotencyKey),
 }

@@ -1,4 +1,8 @@
 //! The traits for stores that complete a record in the handler's own transaction.
+//!
+//! In transactional mode, the engine (`run/lifecycle/transaction.rs`) calls [`TransactionalStore::prepare`] before each
+//! run. The handler gets one handle to the transaction for its writes, and the engine keeps a [`StoreTransaction`],
+//! with which it commits the response or rolls back. The SQL stores share their implementation in `sql/transaction/`.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -122,7 +126,8 @@ pub enum Committed {
     Untouched,
 }
 
-macro_rules! forward {
+/// Implements [`TransactionalStore`] for smart pointers to a store, by forwarding each method.
+macro_rules! impl_transactional_store_for_pointers {
     ($($pointer:ty),*) => {$(
         impl<S: TransactionalStore + ?Sized> TransactionalStore for $pointer {
             fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
@@ -132,4 +137,4 @@ macro_rules! forward {
     )*};
 }
 
-forward!(Arc<S>, Box<S>);
+impl_transactional_store_for_pointers!(Arc<S>, Box<S>);
