@@ -189,10 +189,10 @@ fn calls_whose_record_somebody_holds_are_told_so_and_no_others_until_it_is_free(
             let free = spawned(lane, 1, 1);
             assert!(locked.await.unwrap().is_err());
             free.await.unwrap().unwrap();
-            assert!(lane.queue().locked.len() == 1, "it is remembered");
+            assert!(lane.state().locked.len() == 1, "it is remembered");
             lane.backend.is_locked.store(false, SeqCst);
             call(lane, 9, 0).await.unwrap();
-            assert!(lane.queue().locked.is_empty(), "it is free again");
+            assert!(lane.state().locked.is_empty(), "it is free again");
         });
     });
 }

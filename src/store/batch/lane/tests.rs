@@ -86,7 +86,7 @@ fn calls_that_nobody_waits_for_do_not_fill_the_queue() {
     let _first = waiting.swap_remove(0);
     drop(waiting);
     let _last = enqueue(&lane, MAX_QUEUED, 1);
-    assert_eq!(lane.queue().batched.waiting.len(), 2);
+    assert_eq!(lane.state().batched.waiting.len(), 2);
     assert_eq!(lane.take_batch(Route::Batched).len(), 2);
 }
 
@@ -94,18 +94,18 @@ fn calls_that_nobody_waits_for_do_not_fill_the_queue() {
 fn calls_beyond_the_limit_wait_outside_of_the_queue() {
     let lane = Arc::new(lane(Batching::Mixed));
     // As during a slow batch.
-    lane.queue().batched.has_dispatcher = true;
+    lane.state().batched.has_dispatcher = true;
     let call = |number| lane.call(Call::new(&numbered(number), Write::Release(Token::random()))).boxed();
     let mut calls = Vec::from_iter((0..=MAX_QUEUED).map(call));
     assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
-    assert_eq!(lane.queue().batched.waiting.len(), MAX_QUEUED);
+    assert_eq!(lane.state().batched.waiting.len(), MAX_QUEUED);
 }
 
 #[test]
 fn the_names_of_locked_records_do_not_pile_up() {
     let lane = lane(Batching::ByKind);
     (0..=MAX_QUEUED).for_each(|number| lane.mark_locked(&numbered(number)));
-    assert_eq!(lane.queue().locked, HashSet::from([numbered(MAX_QUEUED)]));
+    assert_eq!(lane.state().locked, HashSet::from([numbered(MAX_QUEUED)]));
 }
 
 /// A store that is down and counts connection attempts.
@@ -135,7 +135,7 @@ async fn a_call_never_gets_the_error_of_a_connection_that_was_opened_before_it()
     let id = RecordId::new(Scope::new("tenant"), IdempotencyKey::new("abc").unwrap());
     for call in 1..=3 {
         lane.call(Call::new(&id, Write::Release(Token::random()))).await.unwrap_err();
-        while lane.queue().batched.has_dispatcher {
+        while lane.state().batched.has_dispatcher {
             tokio::task::yield_now().await;
         }
         assert_eq!(store.0.load(Relaxed), call);
@@ -182,12 +182,12 @@ async fn a_call_that_travels_alone_holds_up_no_others_and_is_left_out_if_its_cal
     let mut hanging = Box::pin(call("first"));
     assert!(tokio::time::timeout(Duration::ZERO, &mut hanging).await.is_err());
     call("second").await.unwrap();
-    assert!(lane.queue().has_inline_call);
+    assert!(lane.state().has_inline_call);
     drop(hanging);
     call("third").await.unwrap();
-    assert!(lane.queue().has_inline_call, "its connection is not given up");
+    assert!(lane.state().has_inline_call, "its connection is not given up");
     lane.backend.permit.add_permits(1);
-    while lane.queue().has_inline_call {
+    while lane.state().has_inline_call {
         tokio::task::yield_now().await;
     }
     assert_eq!(*lane.backend.sent.lock().unwrap(), ["second", "third"]);
