@@ -1,7 +1,7 @@
 //! The error that every store method returns.
 //!
 //! The engine reacts to the [`Kind`] of a [`StoreError`]. The database stores also attach a [`Retry`] to an error,
-//! which tells their batcher whether to resend the call first.
+//! which says whether they resend the call before they report the failure.
 //!
 //! The cause of an error usually comes from a driver, and may quote a key or a body. [`Unfit`] and [`Diagnosed`] are
 //! causes that this crate creates itself, and whose text `observe/cause.rs` therefore logs in full.
@@ -34,7 +34,7 @@ use std::{error::Error as StdError, fmt, sync::Arc};
 pub struct StoreError {
     kind: Kind,
     source: Option<Arc<dyn StdError + Send + Sync>>,
-    #[allow(dead_code, reason = "only databases need one")]
+    #[allow(dead_code, reason = "only the database stores resend calls")]
     retry: Retry,
 }
 
@@ -47,13 +47,14 @@ enum Kind {
     Damaged,
 }
 
-/// How the batcher may retry a failed write before it reports the failure.
+/// How a database store may retry a failed call before it reports the failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(dead_code, reason = "each store has some of them")]
+#[allow(dead_code, reason = "each store uses only some of the variants")]
 pub(crate) enum Retry {
     /// The call is not retried, because every call would fail in the same way.
     Never,
-    /// The call has met a conflict such as a deadlock. Nothing was written, and the sender retries a few times.
+    /// The call has met a conflict such as a deadlock. Nothing was written, so the store itself tries a few more
+    /// times.
     Conflict,
     /// One call in the batch caused the failure, so each call is resent on its own.
     SplitBatch,
@@ -124,13 +125,13 @@ impl StoreError {
         Self { kind, source: Some(Arc::from(cause)), retry: Retry::Never }
     }
 
-    /// Sets how the batcher may retry the call that has failed.
+    /// Sets how the store may retry the call that has failed.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite", shuttle))]
     pub(crate) fn with(self, retry: Retry) -> Self {
         Self { retry, ..self }
     }
 
-    /// Returns how the batcher may retry the call that has failed.
+    /// Returns how the store may retry the call that has failed.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite", shuttle))]
     pub(crate) fn retry(&self) -> Retry {
         self.retry
@@ -148,7 +149,7 @@ impl StoreError {
         Self { kind: Kind::Rejected, ..self }
     }
 
-    /// Returns the name of the error's kind, as log events show it.
+    /// Returns the name of the error's kind, as log events and metrics show it.
     pub(crate) fn name(&self) -> &'static str {
         match self.kind {
             Kind::Unavailable => "unavailable",
@@ -158,7 +159,7 @@ impl StoreError {
         }
     }
 
-    /// Returns whether the call was never sent, because the crate has found a fault that an operator has to correct.
+    /// Returns whether the cause is an [`Unfit`], which means that the call was never sent.
     pub(crate) fn is_unfit(&self) -> bool {
         self.unfit_cause().is_some()
     }

@@ -56,7 +56,7 @@ impl Default for Home {
 }
 
 impl Home {
-    /// Records the caller's runtime, which moves the store unless it is the first. Returns whether the store has moved.
+    /// Records the caller's runtime, and moves the store if that is not the first. Returns whether the store has moved.
     pub(crate) fn enter(&self) -> bool {
         if self.has_moved() {
             return true;

@@ -4,8 +4,8 @@
 //! Lifetimes of 50 years or more are *markers*, each of which stands for a state. So code that changes a lifetime also
 //! changes the record's state.
 //!
-//! The engine and the recovery scan use only [`Kept`], which this module converts to a [`Lease`] and from a listed
-//! [`Summary`]. All of these values are stored data:
+//! The engine and the recovery scan see these states as a [`Kept`], which this module converts to a [`Lease`] and from
+//! a listed [`Summary`]. All of these values are stored data:
 //!
 //! | years | state | since |
 //! | --- | --- | --- |
@@ -42,7 +42,8 @@ const FIXED_MARKERS: [Kept; 6] = [
     Kept::Stuck(Stuck::WrongResult),
 ];
 
-/// The tolerance when comparing lifetimes. A store reads its clock several times for a record, and some versions round.
+/// How far a reported lifetime may be from its marker. A store reads its clock several times for a record, and some
+/// versions round.
 const TOLERANCE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How late a client's retry may still arrive. A recovered response, and a record that turns out to have no work, are
@@ -72,7 +73,7 @@ pub(crate) enum Kept {
     /// The record has a retention that is long enough to be mistaken for a marker.
     ForLongRetention,
     /// The record is kept until its work is finished, but the recovery scan deletes it after this time if it has no
-    /// work.
+    /// work to finish.
     ///
     /// A record with a real expiry could not be [marked](MARKED), so the scan would take hours to find a blocked key in
     /// a large table.
@@ -93,7 +94,7 @@ pub(crate) enum Stuck {
     NoRecovery = 211,
     /// An unfinished step is too old to be called again.
     StepTooOld = 212,
-    /// `Refuse` or `ask` blocks the key.
+    /// The key may not run again, because of `OnAbandoned::Refuse` or a refusal from `OnAbandoned::ask`.
     Blocked = 213,
     /// An operator has settled a step with a result of the wrong type.
     WrongResult = 214,

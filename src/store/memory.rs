@@ -1,8 +1,8 @@
 //! An in-memory store that is sharded, bounded and needs no background task.
 //!
-//! The hash of a record's ID selects its [`Shard`]. Each store call locks that shard, reads the clock and calls one of
-//! the shard's methods, which makes the call atomic. The clock is read under the lock, so that no record appears to
-//! have been created in the future.
+//! The hash of a record's ID selects its [`Shard`]. A call for one record locks that shard, reads the clock and calls
+//! one of the shard's methods, which makes the call atomic. The clock is read under the lock, so that no record appears
+//! to have been created in the future.
 //!
 //! This file has the work that spans shards: removing expired records, evicting and listing. The limits apply to the
 //! whole store, so all shards count their records in one [`Room`].
@@ -41,10 +41,10 @@ use crate::{
 /// The number of shards, each with its own lock. Shuttle gets only two, so that it explores contended interleavings.
 const SHARDS: usize = if cfg!(shuttle) { 2 } else { 64 };
 
-/// The number of expired records that a claim removes from its own shard, and again from one other shard.
+/// The maximum number of expired records that a claim removes from its own shard, and again from one other shard.
 const EXPIRED_PER_CLAIM: usize = 8;
 
-/// The number of records that are removed or listed under one lock.
+/// The number of records that a purge or a listing handles before it releases the shard's lock.
 const RECORDS_PER_LOCK: usize = 128;
 
 const DEFAULT_MAX_RECORDS: usize = 1_000_000;

@@ -1,4 +1,4 @@
-//! What the recovery scan asks of the listing of a built-in store.
+//! The hints that the recovery scan and a built-in store exchange in a listing.
 //!
 //! The [recovery scan](../../ARCHITECTURE.md#glossary) looks for a few abandoned records among millions of completed
 //! ones. To avoid reading them all, it puts a [`Part`] into the [`Filter`](super::Filter) of its listings. Each
@@ -23,7 +23,7 @@ pub(crate) enum Marks {
 
 /// Which records a listing reads. A store that does not support the variant reads all records from the beginning.
 #[derive(Debug, Clone, Default)]
-#[allow(dead_code, reason = "only some stores know parts")]
+#[allow(dead_code, reason = "only some stores can list a part of their records")]
 pub(crate) enum Part {
     /// All records, from the beginning.
     #[default]

@@ -55,7 +55,9 @@ pub(super) enum NoRoom {
 /// What each scope has used, and the fraction of the limits that it may use.
 pub(super) struct Shares {
     fraction: f64,
-    /// The usage of each scope that has records. To avoid a deadlock, no shard is locked while this lock is held.
+    /// The usage of each scope that has records.
+    ///
+    /// A shard takes this lock while it is locked itself, so taking the two in the opposite order could deadlock.
     used: Mutex<HashMap<Box<[u8]>, Usage>>,
 }
 
