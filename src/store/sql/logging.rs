@@ -1,9 +1,10 @@
-//! Keeps one message out of sqlx's statement log on an application's connection.
+//! Keeps a message out of sqlx's statement log on a connection of the application.
 //!
-//! A message with several statements can only be sent as text, which then contains keys and responses. sqlx logs that
-//! text, by default as a warning if it is slow, and logging cannot be turned off on an open connection. So the message
-//! is sent under a `tracing` subscriber that discards everything. That does not work for the `log` crate, whose logger
-//! is global.
+//! The PostgreSQL and MySQL stores end a transaction with one message that has several statements. Such a message can
+//! only be sent as text, which then contains keys and responses. sqlx logs that text, by default as a warning if it is
+//! slow, and logging cannot be turned off on an open connection. So the message is sent under a `tracing` subscriber
+//! that discards everything. That does not work for the `log` crate, whose logger is global, so callers check
+//! [`can_mute`] first.
 
 use std::{future::poll_fn, pin::Pin, sync::LazyLock};
 
@@ -14,37 +15,47 @@ use tracing::{
     subscriber::NoSubscriber,
 };
 
-/// Returns whether [`muted`] works. It does not if a logger listens to sqlx without going through `tracing`.
+/// Returns whether [`muted`] keeps statements out of the log. That is not the case if a logger listens to sqlx without
+/// going through `tracing`.
 pub(crate) fn can_mute() -> bool {
-    !mute(|| log::log_enabled!(target: "sqlx::query", log::Level::Error))
+    let is_logged_anyway = mute(|| log::log_enabled!(target: "sqlx::query", log::Level::Error));
+    !is_logged_anyway
 }
 
-/// Discards the events of a future.
+/// Awaits a future, and discards the events that it emits.
 pub(crate) async fn muted<F: Future>(future: F) -> F::Output {
     let mut muted = Muted(Some(Box::pin(future)));
-    poll_fn(|cx| mute(|| muted.0.as_mut().expect("it is there until the drop").as_mut().poll(cx))).await
+    poll_fn(|cx| {
+        let future = muted.0.as_mut().expect("it is there until the drop");
+        mute(|| future.as_mut().poll(cx))
+    })
+    .await
 }
 
-/// Also mutes the future's drop, because sqlx logs a cancelled statement too.
+/// Holds a future, and mutes its drop, because sqlx logs a cancelled statement too.
 struct Muted<F>(Option<Pin<Box<F>>>);
 
 impl<F> Drop for Muted<F> {
     fn drop(&mut self) {
-        mute(|| self.0 = None);
+        mute(|| drop(self.0.take()));
     }
 }
 
+/// Calls `work`, and discards the events that it emits.
 pub(crate) fn mute<T>(work: impl FnOnce() -> T) -> T {
     // Under `Dispatch::none`, the first use of an event would disable that event for the application too.
     static DISCARD: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Discard));
-    // Once any subscriber was set, `tracing` stops passing events to `log` in the whole process.
-    if dispatcher::get_default(Dispatch::is::<NoSubscriber>) {
+
+    // An application without a subscriber must not get one from here. Once any subscriber was set, `tracing` stops
+    // passing events to `log` in the whole process.
+    let has_no_subscriber = dispatcher::get_default(Dispatch::is::<NoSubscriber>);
+    if has_no_subscriber {
         return work();
     }
     dispatcher::with_default(&DISCARD, work)
 }
 
-/// Unlike `NoSubscriber`, this subscriber does not raise the process's maximum log level.
+/// A subscriber that discards everything. Unlike `NoSubscriber`, it does not raise the process's maximum log level.
 struct Discard;
 
 impl Subscriber for Discard {

@@ -1,29 +1,40 @@
 //! Caches a value for each of the application's connection pools.
+//!
+//! `Attempt::commit` runs on any pool that the application passes in, so what one transaction learns about that pool's
+//! server cannot be kept in a store. The PostgreSQL and MySQL modules keep such knowledge in a static [`Pools`].
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use sqlx::{Connection, Database, Pool};
 
-type Entry<DB, T> = (Weak<<<DB as Database>::Connection as Connection>::Options>, Arc<T>);
-
-/// A value for each pool. A sqlx pool cannot carry extra data, so it is identified by its connect options.
+/// A value of type `T` for each pool. A sqlx pool cannot carry extra data, so it is identified by the address of its
+/// connect options.
 pub(crate) struct Pools<DB: Database, T>(Mutex<Vec<Entry<DB, T>>>);
+
+struct Entry<DB: Database, T> {
+    /// The pool's connect options. The reference is weak, so that it shows when the pool has dropped them.
+    options: Weak<<DB::Connection as Connection>::Options>,
+    value: Arc<T>,
+}
 
 impl<DB: Database, T: Default> Pools<DB, T> {
     pub(crate) const fn new() -> Self {
         Self(Mutex::new(Vec::new()))
     }
 
-    /// Returns this pool's value. A new pool, or a pool with new connect options, gets the default value.
+    /// Returns the value for `pool`. A new pool, or a pool with new connect options, gets the default value.
     pub(crate) fn of(&self, pool: &Pool<DB>) -> Arc<T> {
         let options = Arc::downgrade(&pool.connect_options());
-        let mut pools = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, value)) = pools.iter().find(|(other, _)| other.ptr_eq(&options)) {
-            return Arc::clone(value);
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(entry) = entries.iter().find(|entry| entry.options.ptr_eq(&options)) {
+            return Arc::clone(&entry.value);
         }
+
+        // The entries are usually in a static, so they would pile up as pools and their options are replaced.
+        entries.retain(|entry| entry.options.strong_count() > 0);
+
         let value = Arc::default();
-        pools.retain(|(other, _)| other.strong_count() > 0);
-        pools.push((options, Arc::clone(&value)));
+        entries.push(Entry { options, value: Arc::clone(&value) });
         value
     }
 }

@@ -1,4 +1,7 @@
-//! Shared code for migrations that repair swapped or restored tables without downtime.
+//! What the migrations and checks of all SQL stores share when they meet a swapped or restored table.
+//!
+//! Each store's `repair.rs` looks for a [`Flaw`]. Its `check` reports that flaw, and its migration repairs it without
+//! downtime.
 //!
 //! A migration inspects the tables, makes one change, and inspects them again. It therefore takes no locks if nothing
 //! is missing, and it resumes an interrupted migration. It never deletes a row, not even a receipt without a record,
@@ -10,18 +13,22 @@ use crate::store::{StoreError, diagnosed};
 /// Something that the store needs, but that a table has lost when it was copied or restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flaw {
+    /// The records table has no unique key on its scope and idempotency key.
     NoKey,
+    /// The records table has no default for `created_at` or `updated_at`.
     #[cfg(feature = "postgres")]
     NoDefaults,
+    /// The receipts table has no unique key, so a commit could take effect twice.
     ReceiptsWithoutKey,
-    /// The foreign key or trigger is missing, or stayed with a table that was renamed.
+    /// The foreign key or trigger that deletes a record's receipts is missing, or stayed with a table that was renamed.
     Untied,
-    /// The receipts table accepts nulls, or ignores a conflict.
+    /// The receipts table accepts nulls, or ignores a conflict, so a superseded run could still commit.
     #[cfg(feature = "sqlite")]
     Unfenced,
 }
 
 impl Flaw {
+    /// Says what is wrong. `table` is the name of the records table, also for a flaw of the receipts table.
     pub(crate) fn describe(self, table: &str) -> String {
         match self {
             Self::NoKey => format!("the table {table} has no unique key on scope and idempotency_key"),
@@ -36,11 +43,12 @@ impl Flaw {
         }
     }
 
+    /// Says what is wrong, and that a migration repairs it.
     pub(crate) fn advice(self, table: &str) -> String {
         format!("{}, which can happen after a restore; run `migrate` as the table's owner", self.describe(table))
     }
 
-    /// Returns the error of `check`.
+    /// Returns the error with which a store's `check` reports this flaw.
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     pub(crate) fn error(self, table: &str) -> StoreError {
         StoreError::unavailable(diagnosed(self.advice(table)))
@@ -50,11 +58,14 @@ impl Flaw {
     #[cfg(any(feature = "mysql", feature = "postgres"))]
     pub(crate) fn unrepaired(self, table: &str, source: StoreError) -> StoreError {
         let advice = format!("{}, and the migration could not fix that", self.describe(table));
-        StoreError::unavailable(super::Explained { advice, source: Some(sqlx::Error::Configuration(source.into())) })
+        let source = sqlx::Error::Configuration(source.into());
+        StoreError::unavailable(super::Explained { advice, source: Some(source) })
     }
 }
 
-/// The backoff of a migration. It waits only briefly for each lock, because writes queue behind its lock request.
+/// The backoff of a migration on a database server.
+///
+/// A migration waits only briefly for each lock and then pauses, because writes queue behind its lock request.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod pauses {
     use std::time::Duration;
@@ -66,17 +77,25 @@ pub(crate) mod pauses {
     /// How long a migration retries an optional change.
     pub(crate) const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// Sleeps for three times as long as the last try took. Fails once the migration has waited too long.
+    /// How many times longer a pause is than the try before it, within the following bounds.
+    const PAUSE_FACTOR: u32 = 3;
+    const MIN_PAUSE: Duration = Duration::from_millis(100);
+    const MAX_PAUSE: Duration = Duration::from_secs(3);
+
+    /// Sleeps before the next try of a change, or fails if the migration has waited too long. `first_try` and
+    /// `last_try` are the times at which those tries began.
     pub(crate) async fn pause(table: &str, first_try: Instant, last_try: Instant) -> Result<(), StoreError> {
         if first_try.elapsed() > MAINTENANCE_TIMEOUT {
             return Err(StoreError::unavailable(format!(
                 "a long transaction or a lock on the table {table} is blocking the migration; migrate again later"
             )));
         }
-        sleep((3 * last_try.elapsed()).clamp(Duration::from_millis(100), Duration::from_secs(3))).await;
+
+        sleep((PAUSE_FACTOR * last_try.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE)).await;
         Ok(())
     }
 
+    /// Warns that a migration has given up an optional change. `change` completes the words "could not".
     pub(crate) fn skipped(table: &str, change: &str) {
         tracing::warn!(
             target: "tower_idempotency",

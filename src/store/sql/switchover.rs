@@ -3,6 +3,8 @@
 //! After a switchover, the application's pool keeps its connections to the old primary, because reads still work there.
 //! Closing all idle connections is not enough, because a saturated pool has none. So for a while, each connection is
 //! tested before it is used for a write, and is closed if it is read-only.
+//!
+//! The PostgreSQL and MySQL stores run that test while [`Switchover::is_recent`] is true.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -12,7 +14,7 @@ use std::{
 use tokio::time::Instant;
 
 /// How long connections are tested. If an old connection is left after that, it fails one write, and testing restarts.
-const TESTING: Duration = Duration::from_secs(60);
+const TEST_PERIOD: Duration = Duration::from_secs(60);
 
 /// What a store knows about its read-only connections.
 #[derive(Default)]
@@ -24,11 +26,24 @@ pub(crate) struct Switchover {
 }
 
 impl Switchover {
+    /// Records that a connection for writes was found to be read-only, which starts the test period.
+    pub(crate) fn note(&self) {
+        *self.noted_at() = Some(Instant::now());
+    }
+
+    /// Returns whether connections have to be tested before they are used for a write.
+    pub(crate) fn is_recent(&self) -> bool {
+        self.noted_at().is_some_and(|noted_at| noted_at.elapsed() < TEST_PERIOD)
+    }
+
+    /// Records that a listing has found its connection read-only. The store may be reading a replica on purpose, so
+    /// nothing follows from that until [`confirm`](Self::confirm) is called.
     pub(crate) fn suspect(&self) {
         *self.is_suspected.lock().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
-    /// If a switchover is suspected, this notes it and calls `reconnect`. Concurrent calls wait for that.
+    /// Treats a suspected switchover as real, by starting the test period and calling `reconnect`. A store calls this
+    /// before a write, which shows that it is not meant to use a replica. Concurrent calls wait for `reconnect`.
     pub(crate) fn confirm(&self, reconnect: impl FnOnce()) {
         let mut is_suspected = self.is_suspected.lock().unwrap_or_else(PoisonError::into_inner);
         if *is_suspected {
@@ -36,14 +51,6 @@ impl Switchover {
             reconnect();
             *is_suspected = false;
         }
-    }
-
-    pub(crate) fn note(&self) {
-        *self.noted_at() = Some(Instant::now());
-    }
-
-    pub(crate) fn is_recent(&self) -> bool {
-        self.noted_at().is_some_and(|at| at.elapsed() < TESTING)
     }
 
     fn noted_at(&self) -> MutexGuard<'_, Option<Instant>> {

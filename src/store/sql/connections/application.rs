@@ -1,65 +1,77 @@
 //! Acquires a connection from the application's pool, even if the server allows no new one.
 //!
 //! Once a sqlx pool has decided to log in, it ignores the connections that become idle. At PostgreSQL's own limit, it
-//! repeats the login until its timeout. At the limit of MySQL or of a pooler, it fails at once.
+//! repeats the login until its timeout. At the limit of MySQL or of a pooler, it fails at once. In both cases, a
+//! call that borrows a connection would fail although an open one is about to become free. This module waits for that.
 
 use std::time::Duration;
 
 use sqlx::{Database, Error, pool::PoolConnection};
 use tokio::time::{Instant, error::Elapsed, sleep, timeout};
 
-use super::{Connections, FALLBACK_DELAY, first, generation::PING_TIMEOUT};
+use super::{Connections, FALLBACK_DELAY, generation::PING_TIMEOUT, race};
 use crate::{store::sql::retries::is_connection_limit, task::to_end};
 
 /// How long a call waits for an open connection at the server's limit. This is below the default `store_timeout`, so
 /// that the log shows the server's error instead of a timeout.
 const LIMIT_WAIT: Duration = Duration::from_secs(2);
 
-/// How often that call looks for an idle connection. A pool cannot wait for one without logging in.
+/// How often a call at the server's limit looks for an idle connection. A pool cannot wait for one without logging in.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-type Acquired<DB> = Result<PoolConnection<DB>, Error>;
-
 impl<DB: Database> Connections<DB> {
-    pub(super) async fn acquire_from_application(&self) -> Acquired<DB> {
-        first(self.wait_at_limit(), self.overtake_login()).await
+    /// Acquires a new or an idle connection from the application's pool, whichever is available first.
+    pub(super) async fn acquire_from_application(&self) -> Result<PoolConnection<DB>, Error> {
+        race(self.acquire_despite_refusals(), self.acquire_when_idle()).await
     }
 
     /// Returns whether a call gets this error only after it has waited for an open connection.
     pub(crate) fn waits_after(&self, error: &Error) -> bool {
-        is_connection_limit(error) && self.current().has_open()
+        is_connection_limit(error) && self.current_generation().has_open()
     }
 
-    /// Holds a refusal back while an open connection may become free. The caller waits for the stores' own meanwhile.
-    async fn wait_at_limit(&self) -> Acquired<DB> {
-        let deadline = Instant::now() + LIMIT_WAIT.min(self.application.options().get_acquire_timeout());
-        let may_wait = || Instant::now() < deadline && self.current().has_open();
+    /// Acquires a connection. If the server refuses the login at its limit, this retries for as long as an open
+    /// connection may become free. Meanwhile, the caller also waits for one of the stores' own connections.
+    async fn acquire_despite_refusals(&self) -> Result<PoolConnection<DB>, Error> {
+        let longest_wait = LIMIT_WAIT.min(self.application.options().get_acquire_timeout());
+        let deadline = Instant::now() + longest_wait;
+
         loop {
             let acquired = match self.acquire_briefly().await {
                 Ok(acquired) => acquired,
                 // The pool is busy, or its connections are unresponsive.
                 Err(_) => {
-                    self.current().test_application();
+                    self.current_generation().test_application();
                     self.application.acquire().await
                 }
             };
-            if !acquired.as_ref().is_err_and(is_connection_limit) || !may_wait() {
+
+            let is_at_limit = acquired.as_ref().is_err_and(is_connection_limit);
+            if !is_at_limit || !self.is_worth_waiting(deadline) {
                 return acquired;
             }
-            // The limit may be over before any connection becomes idle.
+
+            // The call also keeps logging in, because the server may allow a login before any connection becomes idle.
             let next_login = Instant::now() + FALLBACK_DELAY;
-            while self.application.num_idle() == 0 && may_wait() && Instant::now() < next_login {
+            while self.application.num_idle() == 0 && self.is_worth_waiting(deadline) && Instant::now() < next_login {
                 sleep(POLL_INTERVAL).await;
             }
         }
     }
 
-    /// Takes a connection that becomes idle while the pool repeats a login.
-    async fn overtake_login(&self) -> Acquired<DB> {
-        // A pool that still has an idle connection is not logging in, but testing the one that it has chosen.
+    /// Returns whether there is time left before `deadline`, and an open connection that could become free.
+    fn is_worth_waiting(&self, deadline: Instant) -> bool {
+        Instant::now() < deadline && self.current_generation().has_open()
+    }
+
+    /// Takes a connection that becomes idle while the pool repeats a login. This never gives up.
+    async fn acquire_when_idle(&self) -> Result<PoolConnection<DB>, Error> {
+        // A pool that still has an idle connection is not logging in, but testing the one that it has chosen. Without
+        // this delay, a slow ping would take a second connection from the pool.
         if self.application.num_idle() > 0 {
             sleep(PING_TIMEOUT / 2).await;
         }
+
         loop {
             sleep(FALLBACK_DELAY).await;
             if self.application.num_idle() > 0
@@ -70,8 +82,9 @@ impl<DB: Database> Connections<DB> {
         }
     }
 
-    /// Not cancellable, because sqlx closes a connection whose login or ping is cancelled.
-    async fn acquire_briefly(&self) -> Result<Acquired<DB>, Elapsed> {
+    /// Acquires a connection within [`PING_TIMEOUT`]. If the future is dropped, the try continues in the background,
+    /// because sqlx closes a connection whose login or ping is cancelled.
+    async fn acquire_briefly(&self) -> Result<Result<PoolConnection<DB>, Error>, Elapsed> {
         to_end(timeout(PING_TIMEOUT, self.application.acquire())).await
     }
 }

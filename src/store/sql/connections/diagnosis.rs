@@ -1,4 +1,8 @@
 //! Logs why the store cannot connect, and warns about its connection settings.
+//!
+//! While a pool retries its logins, it hides their errors, so its callers see only a timeout. A call that has waited
+//! long for a borrowed connection therefore calls [`Connections::diagnose`], which logs in once without a pool. The
+//! warnings about settings come from the methods that set a store up, such as `check`.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -20,26 +24,31 @@ use crate::{
 /// The timeout for a login that diagnoses an outage, and also the minimum interval between two such logins.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the stores on one pool have found out and logged.
+/// What the stores on one pool have already tried and logged, so that they do not repeat it.
 #[derive(Default)]
 pub(super) struct Diagnosis {
-    logged_in_at: Mutex<Option<Instant>>,
-    warnings: Throttle,
+    /// When the latest diagnostic login began.
+    last_login: Mutex<Option<Instant>>,
+    /// Limits the rate of warnings about failed logins.
+    throttle: Throttle,
     /// The configuration warnings that were already logged.
-    logged: Mutex<Vec<String>>,
+    logged_warnings: Mutex<Vec<String>>,
 }
 
 impl<DB: Database> Connections<DB> {
     /// Logs a configuration warning once for all stores on this pool, because a health probe may repeat `check`.
     pub(crate) fn warn_once(&self, warning: &str) {
-        let mut logged = self.diagnosis.logged.lock().unwrap_or_else(PoisonError::into_inner);
-        if !logged.iter().any(|earlier| earlier == warning) {
-            logged.push(warning.to_owned());
-            drop(logged);
-            tracing::warn!(target: "tower_idempotency", event = crate::observe::code::STORE_CONFIGURATION, "{warning}");
+        let mut logged = self.diagnosis.logged_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.iter().any(|earlier| earlier == warning) {
+            return;
         }
+        logged.push(warning.to_owned());
+        drop(logged);
+
+        tracing::warn!(target: "tower_idempotency", event = crate::observe::code::STORE_CONFIGURATION, "{warning}");
     }
 
+    /// Warns if sqlx falls back to plain text for a server that is not local.
     pub(crate) async fn warn_of_plain_text(&self)
     where
         <DB::Connection as Connection>::Options: UrlOptions,
@@ -49,32 +58,48 @@ impl<DB: Database> Connections<DB> {
         }
     }
 
-    /// Logs why no connection can be opened. A pool hides the cause while it retries, so callers see only a timeout.
+    /// Tries a login in the background, and logs why it fails. Does nothing if any call has got a connection since the
+    /// stores' own pool was last replaced.
     pub(super) fn diagnose(&self) {
-        let mut logged_in_at = self.diagnosis.logged_in_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.current().has_connected() || logged_in_at.is_some_and(|at| at.elapsed() < LOGIN_TIMEOUT) {
+        let mut last_login = self.diagnosis.last_login.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.current_generation().has_connected() {
             return;
         }
-        *logged_in_at = Some(Instant::now());
+        if last_login.is_some_and(|started_at| started_at.elapsed() < LOGIN_TIMEOUT) {
+            return;
+        }
+        *last_login = Some(Instant::now());
+
         let options = self.application.connect_options();
-        let warnings = self.diagnosis.warnings.clone();
+        let throttle = self.diagnosis.throttle.clone();
         self.home.spawn(async move {
-            // A login error never contains an idempotency key, so it is safe to log.
-            let cause = match timeout(LOGIN_TIMEOUT, options.connect()).await {
-                Ok(Ok(connection)) => return drop(timeout(LOGIN_TIMEOUT, connection.close()).await),
-                Ok(Err(error)) => with_advice(error).to_string(),
-                Err(_) => format!("no response to a login within {} s", LOGIN_TIMEOUT.as_secs()),
-            };
-            warnings.emit(&Event::StoreUnreachable(&cause));
+            if let Err(cause) = try_login::<DB>(&options).await {
+                // A login error never contains an idempotency key, so it is safe to log.
+                throttle.emit(&Event::StoreUnreachable(&cause));
+            }
         });
     }
 }
 
+/// Opens a connection and closes it again. The error describes why the login has failed.
+async fn try_login<DB: Database>(options: &<DB::Connection as Connection>::Options) -> Result<(), String> {
+    let connection = match timeout(LOGIN_TIMEOUT, options.connect()).await {
+        Ok(Ok(connection)) => connection,
+        Ok(Err(error)) => return Err(with_advice(error).to_string()),
+        Err(_) => return Err(format!("no response to a login within {} s", LOGIN_TIMEOUT.as_secs())),
+    };
+
+    let _ = timeout(LOGIN_TIMEOUT, connection.close()).await;
+    Ok(())
+}
+
 /// Adds advice to a login error, if the error has a known fix.
 pub(crate) fn with_advice(error: Error) -> Error {
-    match (certificate_advice(&error).or(missing_tls(&error)), error) {
-        (Some(advice), Error::Io(cause)) => Error::Tls(format!("{cause}. {advice}").into()),
-        (Some(advice), Error::Tls(cause)) => Error::Tls(format!("{cause}. {advice}").into()),
-        (_, error) => error,
+    let Some(advice) = certificate_advice(&error).or(missing_tls(&error)) else { return error };
+
+    match error {
+        Error::Io(cause) => Error::Tls(format!("{cause}. {advice}").into()),
+        Error::Tls(cause) => Error::Tls(format!("{cause}. {advice}").into()),
+        other => other,
     }
 }

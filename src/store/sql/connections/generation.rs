@@ -1,4 +1,8 @@
 //! Connections that were opened with the same options, and are retired together.
+//!
+//! A [`Generation`] is the sqlx pool behind the stores' own connections. [`Connections`](super::Connections) has one at
+//! a time, and replaces it once it is retired or the application's pool has new connect options. Each session holds on
+//! to its generation, so a failure of an old connection cannot retire the new ones.
 
 use std::{
     iter,
@@ -33,95 +37,104 @@ pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a failure, the pool is replaced instead of emptied. sqlx pings each returned connection without a timeout, so
 /// an unresponsive connection would keep its slot in the pool.
 pub(super) struct Generation<DB: Database> {
-    /// `None` once it is retired.
+    /// The pool, or `None` once the generation is retired.
     pool: Arc<Mutex<Option<Pool<DB>>>>,
     /// The connections that are kept out of the pool for the next write.
     pub(super) kept: Arc<Kept<DB>>,
     pub(super) application: Pool<DB>,
-    options: Arc<<DB::Connection as Connection>::Options>,
-    /// Whether `options` let sqlx log statements.
+    /// The connect options that the application's pool had when this generation was created.
+    application_options: Arc<Options<DB>>,
+    /// Whether `application_options` let sqlx log statements.
     pub(super) is_application_logged: bool,
     /// Whether the connections are opened on the stores' dedicated thread.
-    pub(super) has_moved: bool,
-    /// How many times a connection was acquired.
-    acquired: AtomicUsize,
+    pub(super) is_on_store_thread: bool,
+    /// How many times a connection was acquired, which shows whether the pool is making progress.
+    acquisitions: AtomicUsize,
     /// Whether any call has acquired a connection, from this pool or from the application's pool.
     has_connected: AtomicBool,
     /// When a connection last failed to open quickly, as happens at the server's connection limit.
     exhausted_at: Mutex<Option<Instant>>,
-    /// Closes this pool when the application's pool closes.
-    _closing: JoinSet<()>,
+    /// The task that closes this pool when the application's pool closes. Dropping the set stops that task.
+    _close_task: JoinSet<()>,
 }
 
+type Options<DB> = <<DB as Database>::Connection as Connection>::Options;
+
 impl<DB: Database> Generation<DB> {
-    pub(super) fn new(application: &Pool<DB>, limit: u32, has_moved: bool) -> Self {
+    /// Creates a pool of up to `limit` connections with the settings of the application's pool. Opens no connection.
+    pub(super) fn new(application: &Pool<DB>, limit: u32, is_on_store_thread: bool) -> Self {
         // The pool spawns its tasks on the runtime that is entered here.
-        let thread = has_moved.then(StoreThread::get);
+        let thread = is_on_store_thread.then(StoreThread::get);
         let _entered = thread.as_ref().map(|thread| thread.0.enter());
-        let options = application.connect_options();
-        // Statements that are sent as text contain keys and responses.
-        let quiet = (*options).clone().disable_statement_logging();
+
+        // Statements that are sent as text contain keys and responses, so the stores' own connections log none.
+        let application_options = application.connect_options();
+        let quiet_options = (*application_options).clone().disable_statement_logging();
+
         // sqlx keeps the log settings of connect options private, with no getter and no `PartialEq`, so only `Debug`
         // shows them. If disabling the log changes nothing, it was off.
-        let is_application_logged = format!("{options:?}") != format!("{quiet:?}");
-        // The pools of `#[sqlx::test]` share the 20 connections of a parent pool, so the stores would compete with
-        // handlers. A parent can only be replaced, not removed, so this replacement never connects.
-        let parent = PoolOptions::new().max_connections(limit).connect_lazy_with(quiet.clone());
-        let pool = application.options().clone().parent(parent).min_connections(0).max_connections(limit);
-        let pool = pool.acquire_timeout(CONNECT_TIMEOUT).test_before_acquire(false).connect_lazy_with(quiet);
-        let pool = Arc::new(Mutex::new(Some(pool)));
-        let closed = application.close_event();
+        let is_application_logged = format!("{application_options:?}") != format!("{quiet_options:?}");
+
+        let pool = Arc::new(Mutex::new(Some(own_pool(application, limit, quiet_options))));
         let kept = Kept::new();
-        let mut task = JoinSet::new();
-        let closing = (Arc::clone(&pool), Arc::clone(&kept));
-        task.spawn(async move {
-            closed.await;
-            close(&closing.0, &closing.1);
-        });
+        let close_task = close_with(application, Arc::clone(&pool), Arc::clone(&kept));
+
         Self {
             pool,
             kept,
             application: application.clone(),
-            options,
+            application_options,
             is_application_logged,
-            has_moved,
-            acquired: AtomicUsize::new(0),
+            is_on_store_thread,
+            acquisitions: AtomicUsize::new(0),
             has_connected: AtomicBool::new(false),
             exhausted_at: Mutex::default(),
-            _closing: task,
+            _close_task: close_task,
         }
     }
 
-    /// Acquires a connection. If the future is dropped, the work continues, so the next call finds a connection.
+    /// Takes a connection that was kept out of the pool after a write, if there is one.
+    pub(super) fn take_kept(&self) -> Option<Taken<DB>> {
+        let taken = self.kept.take()?;
+        self.acquisitions.fetch_add(1, Ordering::Relaxed);
+        Some(taken)
+    }
+
+    /// Acquires a connection from the pool. If the future is dropped, the login continues, so the next call finds a
+    /// connection.
     pub(super) async fn acquire(self: &Arc<Self>) -> Result<PoolConnection<DB>, Error> {
-        let this = Arc::clone(self);
+        let generation = Arc::clone(self);
         let acquire = async move {
-            let before = this.acquired.load(Ordering::Relaxed);
-            let acquired = this.pool().ok_or(Error::PoolClosed)?.acquire().await;
-            match acquired {
-                Ok(_) => _ = this.acquired.fetch_add(1, Ordering::Relaxed),
-                // No call got a connection during the whole timeout, so the pool may be full of unresponsive ones.
-                Err(Error::PoolTimedOut) if this.acquired.load(Ordering::Relaxed) == before => this.retire(),
-                Err(_) => {}
-            }
+            let acquisitions_before = generation.acquisitions.load(Ordering::Relaxed);
+            let acquired = generation.pool().ok_or(Error::PoolClosed)?.acquire().await;
+            generation.note_result(&acquired, acquisitions_before);
             acquired
         };
-        if self.has_moved {
-            return StoreThread::get().0.spawn(acquire).await.map_err(|error| Error::Io(error.into()))?;
+
+        if self.is_on_store_thread {
+            StoreThread::get().0.spawn(acquire).await.map_err(|error| Error::Io(error.into()))?
+        } else {
+            to_end(acquire).await
         }
-        to_end(acquire).await
     }
 
-    pub(super) fn take_kept(&self) -> Option<Taken<DB>> {
-        self.kept.take().inspect(|_| _ = self.acquired.fetch_add(1, Ordering::Relaxed))
+    /// Counts an acquired connection, or retires the generation if its pool seems to be stuck.
+    fn note_result(&self, acquired: &Result<PoolConnection<DB>, Error>, acquisitions_before: usize) {
+        match acquired {
+            Ok(_) => {
+                self.acquisitions.fetch_add(1, Ordering::Relaxed);
+            }
+            // No call got a connection during the whole timeout, so the pool may be full of unresponsive ones.
+            Err(Error::PoolTimedOut) if self.acquisitions.load(Ordering::Relaxed) == acquisitions_before => {
+                self.retire();
+            }
+            Err(_) => {}
+        }
     }
 
-    fn pool(&self) -> Option<Pool<DB>> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
+    /// Returns whether the generation is not retired, and the application's pool still has the same connect options.
     pub(super) fn is_current(&self) -> bool {
-        self.pool().is_some() && Arc::ptr_eq(&self.options, &self.application.connect_options())
+        self.pool().is_some() && Arc::ptr_eq(&self.application_options, &self.application.connect_options())
     }
 
     pub(super) fn has_connected(&self) -> bool {
@@ -137,16 +150,18 @@ impl<DB: Database> Generation<DB> {
         self.application.size() > 0 || self.pool().is_some_and(|pool| pool.size() > 0)
     }
 
+    /// Returns whether one of the stores' own connections is available without a login.
     pub(super) fn has_idle(&self) -> bool {
         !self.kept.is_empty() || self.pool().is_some_and(|pool| pool.num_idle() > 0)
     }
 
     /// Returns whether a call would need a new connection, and is unlikely to get one.
     pub(super) fn is_exhausted(&self) -> bool {
-        let at = *self.exhausted_at.lock().unwrap_or_else(PoisonError::into_inner);
-        !self.has_idle() && at.is_some_and(|at| at.elapsed() < CONNECT_TIMEOUT)
+        let exhausted_at = *self.exhausted_at.lock().unwrap_or_else(PoisonError::into_inner);
+        !self.has_idle() && exhausted_at.is_some_and(|exhausted_at| exhausted_at.elapsed() < CONNECT_TIMEOUT)
     }
 
+    /// Records that a connection has failed to open quickly.
     pub(super) fn note_exhausted(&self) {
         *self.exhausted_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
@@ -156,18 +171,80 @@ impl<DB: Database> Generation<DB> {
         close(&self.pool, &self.kept);
     }
 
-    /// Closes the application's idle connections that do not respond. Otherwise each of them would delay a handler's
-    /// transaction for the pool's whole timeout.
+    /// Pings the application's idle connections in the background, and closes those that do not respond. Otherwise each
+    /// of them would delay a handler's transaction for the pool's whole timeout.
     pub(super) fn test_application(&self) {
         let Ok(runtime) = Handle::try_current() else { return };
         for connection in take_idle(&self.application) {
-            runtime.spawn(async { drop(tested(connection).await) });
+            runtime.spawn(async {
+                // Dropping a working connection returns it to its pool.
+                drop(ping_or_close(connection).await);
+            });
         }
+    }
+
+    fn pool(&self) -> Option<Pool<DB>> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Creates the stores' own pool. It starts from a clone of the application's pool options, because only a clone copies
+/// their hooks, such as `after_connect`.
+fn own_pool<DB: Database>(application: &Pool<DB>, limit: u32, options: Options<DB>) -> Pool<DB> {
+    // The pools of `#[sqlx::test]` share the 20 connections of a parent pool, so the stores would compete with
+    // handlers. A parent can only be replaced, not removed, so this replacement never connects.
+    let parent = PoolOptions::new().max_connections(limit).connect_lazy_with(options.clone());
+
+    application
+        .options()
+        .clone()
+        .parent(parent)
+        .min_connections(0)
+        .max_connections(limit)
+        .acquire_timeout(CONNECT_TIMEOUT)
+        .test_before_acquire(false)
+        .connect_lazy_with(options)
+}
+
+/// Spawns a task that closes `pool` and the `kept` connections when the application's pool closes.
+fn close_with<DB: Database>(
+    application: &Pool<DB>,
+    pool: Arc<Mutex<Option<Pool<DB>>>>,
+    kept: Arc<Kept<DB>>,
+) -> JoinSet<()> {
+    let application_closed = application.close_event();
+    let mut task = JoinSet::new();
+    task.spawn(async move {
+        application_closed.await;
+        close(&pool, &kept);
+    });
+    task
+}
+
+/// Closes the kept connections and the pool. The pool is also dropped, because sqlx would keep a connection that was
+/// already being returned.
+fn close<DB: Database>(pool: &Mutex<Option<Pool<DB>>>, kept: &Kept<DB>) {
+    kept.close();
+
+    let Some(pool) = pool.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
+    close_idle(&pool);
+    // The call itself marks the pool as closed. Awaiting its future would wait for unresponsive connections.
+    drop(pool.close());
+}
+
+/// Closes the idle connections of a pool.
+pub(crate) fn close_idle<DB: Database>(pool: &Pool<DB>) {
+    // Closing a connection gracefully needs a runtime. Without one, the sockets close with their pool.
+    if Handle::try_current().is_err() {
+        return;
+    }
+    for mut connection in take_idle(pool) {
+        connection.close_on_drop();
     }
 }
 
 /// Returns the connection if it responds, and closes it otherwise. This must not be cancelled.
-pub(super) async fn tested<DB: Database>(mut connection: PoolConnection<DB>) -> Option<PoolConnection<DB>> {
+pub(super) async fn ping_or_close<DB: Database>(mut connection: PoolConnection<DB>) -> Option<PoolConnection<DB>> {
     if let Ok(Ok(())) = timeout(PING_TIMEOUT, connection.ping()).await {
         return Some(connection);
     }
@@ -175,23 +252,7 @@ pub(super) async fn tested<DB: Database>(mut connection: PoolConnection<DB>) -> 
     None
 }
 
-/// Closes the idle connections of a pool.
-pub(crate) fn close_idle<DB: Database>(pool: &Pool<DB>) {
-    // Closing a connection gracefully needs a runtime. Without one, the sockets close with their pool.
-    if Handle::try_current().is_ok() {
-        take_idle(pool).iter_mut().for_each(PoolConnection::close_on_drop);
-    }
-}
-
-/// Closes the pool and also drops it, because sqlx keeps a connection that was already being returned.
-fn close<DB: Database>(pool: &Mutex<Option<Pool<DB>>>, kept: &Kept<DB>) {
-    kept.close();
-    let Some(pool) = pool.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
-    close_idle(&pool);
-    // The call itself marks the pool as closed. Awaiting its future would wait for unresponsive connections.
-    drop(pool.close());
-}
-
+/// Takes all idle connections out of a pool.
 fn take_idle<DB: Database>(pool: &Pool<DB>) -> Vec<PoolConnection<DB>> {
     iter::from_fn(|| pool.try_acquire()).collect()
 }

@@ -1,8 +1,8 @@
 //! Briefly keeps a connection out of its pool after a write, to save a ping.
 //!
 //! sqlx pings each connection that is returned to a pool, which would double the number of messages that a store sends.
-//! Reusing the connection directly saves one ping message for each write. The connection is still returned soon, so the
-//! pool's hooks and maximum lifetime apply to it.
+//! So a session that has written adds its connection to [`Kept`], and the next call takes it from there. The connection
+//! is still returned soon, so the pool's hooks and maximum lifetime apply to it.
 
 use std::{
     mem,
@@ -17,47 +17,68 @@ use tokio::{
 };
 
 /// A connection may be kept if it left its pool less than this long ago. It then stays idle for at most this long.
-const MOMENT: Duration = Duration::from_millis(250);
+const KEEP_TIME: Duration = Duration::from_millis(250);
 
-/// A connection, and the time at which it left its pool.
-pub(super) type Taken<DB> = (PoolConnection<DB>, Instant);
+/// A connection that is out of its pool.
+pub(super) struct Taken<DB: Database> {
+    pub(super) connection: PoolConnection<DB>,
+    /// When the connection left its pool.
+    pub(super) taken_at: Instant,
+}
 
+/// The idle connections that are being kept out of one pool.
 pub(super) struct Kept<DB: Database>(Mutex<State<DB>>);
 
 struct State<DB: Database> {
     connections: Vec<Taken<DB>>,
     /// Whether a task is scheduled to return the connections to their pool.
-    has_timer: bool,
+    is_return_scheduled: bool,
+    /// Whether the pool is closed, so that no further connection may be kept.
     is_closed: bool,
 }
 
-/// Returns the connections to their pool when it is dropped, which also happens if its runtime shuts down.
-struct Timer<DB: Database>(Arc<Kept<DB>>);
+/// Returns the kept connections to their pool when it is dropped. A guard does that even if the runtime shuts down
+/// before the task that holds the guard has finished.
+struct ReturnOnDrop<DB: Database>(Arc<Kept<DB>>);
+
+impl<DB: Database> Taken<DB> {
+    /// Wraps a connection that has just left its pool.
+    pub(super) fn now(connection: PoolConnection<DB>) -> Self {
+        Self { connection, taken_at: Instant::now() }
+    }
+}
 
 impl<DB: Database> Kept<DB> {
     pub(super) fn new() -> Arc<Self> {
-        Arc::new(Self(Mutex::new(State { connections: Vec::new(), has_timer: false, is_closed: false })))
+        let state = State { connections: Vec::new(), is_return_scheduled: false, is_closed: false };
+        Arc::new(Self(Mutex::new(state)))
     }
 
-    /// Keeps a connection that has no open statement or transaction, or returns it to its pool.
+    /// Keeps a connection that has no open statement or transaction. A connection that may not be kept is dropped,
+    /// which returns it to its pool.
     pub(super) fn add(self: &Arc<Self>, taken: Taken<DB>) {
         let Ok(runtime) = Handle::try_current() else { return };
         let mut state = self.state();
-        if state.is_closed || taken.1.elapsed() >= MOMENT {
+        if state.is_closed || taken.taken_at.elapsed() >= KEEP_TIME {
             return;
         }
+
         state.connections.push(taken);
-        if !mem::replace(&mut state.has_timer, true) {
-            // A runtime that is shutting down drops the task within `spawn`.
-            drop(state);
-            let timer = Timer(Arc::clone(self));
-            runtime.spawn(async move {
-                sleep(MOMENT).await;
-                drop(timer);
-            });
+        if state.is_return_scheduled {
+            return;
         }
+        state.is_return_scheduled = true;
+
+        // A runtime that is shutting down drops the task within `spawn`, and the guard then needs the lock.
+        drop(state);
+        let guard = ReturnOnDrop(Arc::clone(self));
+        runtime.spawn(async move {
+            sleep(KEEP_TIME).await;
+            drop(guard);
+        });
     }
 
+    /// Takes the connection that was added last.
     pub(super) fn take(&self) -> Option<Taken<DB>> {
         self.state().connections.pop()
     }
@@ -73,26 +94,37 @@ impl<DB: Database> Kept<DB> {
             state.is_closed = true;
             mem::take(&mut state.connections)
         };
-        for (mut connection, _) in connections {
-            // Closing a connection gracefully needs a runtime.
-            if Handle::try_current().is_ok() { connection.close_on_drop() } else { drop(connection.detach()) }
+
+        // Closing a connection gracefully needs a runtime. Without one, only its socket is closed.
+        let has_runtime = Handle::try_current().is_ok();
+        for Taken { mut connection, .. } in connections {
+            if has_runtime {
+                connection.close_on_drop();
+            } else {
+                drop(connection.detach());
+            }
         }
     }
 
-    // A panic cannot leave the state inconsistent.
+    /// Locks the state even if the mutex is poisoned, because a panic cannot leave the state inconsistent.
     fn state(&self) -> MutexGuard<'_, State<DB>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<DB: Database> Drop for Timer<DB> {
+impl<DB: Database> Drop for ReturnOnDrop<DB> {
     fn drop(&mut self) {
+        let kept = &self.0;
+
+        // sqlx returns a connection in a task, which it cannot spawn without a runtime.
         if Handle::try_current().is_err() {
-            return self.0.close();
+            kept.close();
+            return;
         }
+
         let connections = {
-            let mut state = self.0.state();
-            state.has_timer = false;
+            let mut state = kept.state();
+            state.is_return_scheduled = false;
             mem::take(&mut state.connections)
         };
         drop(connections);

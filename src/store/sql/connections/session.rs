@@ -1,4 +1,8 @@
 //! A connection that a store has acquired, and the rules for discarding it.
+//!
+//! A store calls [`Session::start`] to get the connection, sends its statements under a timeout, and passes the outcome
+//! to [`Session::finish`]. In between, the session is busy. So if the call is cancelled halfway, the session knows that
+//! its connection must not be used again.
 
 use std::{io, sync::Arc};
 
@@ -19,6 +23,7 @@ use crate::store::{StoreError, error::Retry, sql::retries::is_broken};
 /// The server then rolls back the open transaction. If the connection were returned to the pool instead, it would keep
 /// that transaction and the store's settings.
 pub(crate) struct Session<DB: Database> {
+    /// `None` after the connection was discarded.
     connection: Option<PoolConnection<DB>>,
     /// Whether the server may still have an open statement or transaction of this session.
     is_busy: bool,
@@ -29,21 +34,27 @@ pub(crate) struct Session<DB: Database> {
     /// Whether the statement text must contain no values, because the server may show that text.
     hides_values: bool,
     generation: Arc<Generation<DB>>,
-    /// `None` if the connection belongs to the application.
+    /// The permit for one of the stores' own connections, or `None` if the connection is borrowed from the application.
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl<DB: Database> Session<DB> {
-    pub(super) fn new(
-        (connection, taken_at): Taken<DB>,
-        generation: Arc<Generation<DB>>,
-        permit: Option<OwnedSemaphorePermit>,
-    ) -> Self {
+    /// Creates the session for one of the stores' own connections.
+    pub(super) fn own(taken: Taken<DB>, generation: Arc<Generation<DB>>, permit: OwnedSemaphorePermit) -> Self {
+        Self::new(taken, generation, Some(permit))
+    }
+
+    /// Creates the session for a connection that has just left the application's pool.
+    pub(super) fn borrowed(connection: PoolConnection<DB>, generation: Arc<Generation<DB>>) -> Self {
+        Self::new(Taken::now(connection), generation, None)
+    }
+
+    fn new(taken: Taken<DB>, generation: Arc<Generation<DB>>, permit: Option<OwnedSemaphorePermit>) -> Self {
         generation.note_connected();
         Self {
-            connection: Some(connection),
+            connection: Some(taken.connection),
             is_busy: false,
-            taken_at,
+            taken_at: taken.taken_at,
             has_written: false,
             hides_values: false,
             generation,
@@ -51,6 +62,7 @@ impl<DB: Database> Session<DB> {
         }
     }
 
+    /// Sets whether values must stay out of the statement text, because the server may log that text.
     pub(crate) fn hiding_values(mut self, hides_values: bool) -> Self {
         self.hides_values = hides_values;
         self
@@ -60,25 +72,35 @@ impl<DB: Database> Session<DB> {
     pub(crate) fn start(&mut self) -> Result<&mut DB::Connection, StoreError> {
         self.is_busy = true;
         self.has_written = false;
-        let failed = || io::Error::new(io::ErrorKind::NotConnected, "the connection has already failed");
-        self.connection.as_deref_mut().ok_or_else(|| StoreError::unavailable(failed()).with(Retry::Resend))
+
+        match &mut self.connection {
+            Some(connection) => Ok(connection),
+            None => {
+                let cause = io::Error::new(io::ErrorKind::NotConnected, "the connection has already failed");
+                Err(StoreError::unavailable(cause).with(Retry::Resend))
+            }
+        }
     }
 
-    /// Takes the result of the statements, and discards the connection if it has timed out or is unusable.
+    /// Takes the outcome of the statements, and discards the connection if it has timed out or is unusable.
+    ///
+    /// The outer error is the timeout. The inner result is that of the statements, which the caller has to interpret.
     pub(crate) fn finish<T>(
         &mut self,
         outcome: Result<Result<T, Error>, Elapsed>,
     ) -> Result<Result<T, Error>, StoreError> {
-        let outcome = outcome.map_err(|_| self.time_out())?;
+        let Ok(result) = outcome else { return Err(self.time_out()) };
         self.is_busy = false;
-        if outcome.as_ref().is_err_and(|error| error.as_database_error().is_none() || is_broken(error)) {
+
+        if result.as_ref().is_err_and(leaves_connection_unusable) {
             if self.is_borrowed() {
-                // A server that has become read-only still responds to a ping.
+                // A ping would not find the other unusable connections, because a server that has become read-only
+                // still responds.
                 close_idle(&self.generation.application);
             }
             self.discard();
         }
-        Ok(outcome)
+        Ok(result)
     }
 
     /// Marks the session as idle after statements that left nothing open, and whose errors the caller has handled.
@@ -103,18 +125,20 @@ impl<DB: Database> Session<DB> {
         StoreError::unavailable(io::Error::new(io::ErrorKind::TimedOut, "the database did not respond in time"))
     }
 
-    /// Closes the connection and retires the others. A restart, a failover or a firewall affects all of them.
+    /// Closes the connection, retires the stores' other connections, and tests those of the application. A restart, a
+    /// failover or a firewall affects all of them.
     pub(crate) fn discard(&mut self) {
-        if let Some(mut connection) = self.connection.take() {
-            connection.close_on_drop();
-            self.generation.retire();
-            self.generation.test_application();
-        }
+        let Some(mut connection) = self.connection.take() else { return };
+        connection.close_on_drop();
+        self.generation.retire();
+        self.generation.test_application();
     }
 
     /// Returns whether sqlx or the server may log the statement text, in which case the text must contain no values.
     pub(crate) fn is_logged(&self) -> bool {
-        self.hides_values || self.is_borrowed() && self.generation.is_application_logged
+        // The stores' own connections never log statements.
+        let is_logged_by_sqlx = self.is_borrowed() && self.generation.is_application_logged;
+        self.hides_values || is_logged_by_sqlx
     }
 
     #[cfg(feature = "mysql")]
@@ -122,18 +146,23 @@ impl<DB: Database> Session<DB> {
         self.connection.is_none()
     }
 
+    /// Returns whether the connection belongs to the application's pool.
     pub(crate) fn is_borrowed(&self) -> bool {
         self.permit.is_none()
     }
 
+    /// Returns whether the session's generation of connections is still in use.
     pub(super) fn is_current(&self) -> bool {
         self.generation.is_current()
     }
 
-    pub(super) async fn responds(&mut self) -> bool {
+    /// Returns whether the connection responds to a ping. If not, the session stays busy, so that its drop discards the
+    /// connection.
+    pub(super) async fn ping(&mut self) -> bool {
         let Ok(connection) = self.start() else { return false };
-        self.is_busy = !matches!(timeout(PING_TIMEOUT, connection.ping()).await, Ok(Ok(())));
-        !self.is_busy
+        let has_responded = matches!(timeout(PING_TIMEOUT, connection.ping()).await, Ok(Ok(())));
+        self.is_busy = !has_responded;
+        has_responded
     }
 }
 
@@ -141,11 +170,18 @@ impl<DB: Database> Drop for Session<DB> {
     fn drop(&mut self) {
         if self.is_busy {
             self.discard();
-        } else if self.has_written
-            && !self.is_borrowed()
-            && let Some(connection) = self.connection.take()
-        {
-            self.generation.kept.add((connection, self.taken_at));
+            return;
+        }
+
+        let may_keep = self.has_written && !self.is_borrowed();
+        if may_keep && let Some(connection) = self.connection.take() {
+            self.generation.kept.add(Taken { connection, taken_at: self.taken_at });
         }
     }
+}
+
+/// Returns whether a connection must not be used again after this error. A connection survives only an error that the
+/// server has sent as an ordinary reply.
+fn leaves_connection_unusable(error: &Error) -> bool {
+    error.as_database_error().is_none() || is_broken(error)
 }

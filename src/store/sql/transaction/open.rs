@@ -1,0 +1,200 @@
+//! An open transaction, which restores its session however it ends.
+//!
+//! [`OpenTransaction`] wraps a sqlx transaction, and sends everything that depends on the database through the traits
+//! in `database.rs`. `Attempt::commit` only begins and undoes it. In transactional mode, it also gives each of the
+//! handler's guards a savepoint, and finally commits the handler's writes together with the response.
+
+use std::sync::Arc;
+
+use sqlx::{Database, Transaction};
+use tokio::{runtime::Handle, task::JoinSet};
+
+use super::{
+    database::{Completion, Sessions, Transact},
+    unattended::finish_or_close,
+};
+use crate::store::{Committed, StoreError, batch::Call, home::Home};
+
+const SET_SAVEPOINT: &str = "savepoint tower_idempotency_guard";
+
+/// Releases the savepoint of the previous guard first, because PostgreSQL holds a lock for each savepoint.
+const REPLACE_SAVEPOINT: &str = "release savepoint tower_idempotency_guard; savepoint tower_idempotency_guard";
+
+const RETURN_TO_SAVEPOINT: &str = "rollback to savepoint tower_idempotency_guard";
+
+const NOT_ENDED: &str = "the transaction is there until it is being ended";
+
+/// An open transaction. If it is dropped, it is undone in the background, because sqlx would roll it back without
+/// restoring the session.
+pub(crate) struct OpenTransaction<DB: Database, S: Sessions<DB> + ?Sized = dyn Transact<DB>> {
+    /// Always `Some` until the transaction is being ended.
+    transaction: Option<Transaction<'static, DB>>,
+    database: Arc<S>,
+    /// The write count at the start of the transaction, if the engine may ask whether it has written.
+    writes_at_start: Option<i64>,
+    /// The writes of the latest guard, until that guard commits them.
+    pub(super) uncommitted: Uncommitted,
+    /// Whether the savepoint of an earlier guard is known to exist.
+    has_savepoint: bool,
+}
+
+/// Which writes of a transaction are undone unless their guard commits.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Uncommitted {
+    /// The latest guard has committed, or has been undone.
+    Nothing,
+    /// No guard has committed, so a rollback undoes the latest one, which therefore needs no savepoint.
+    All,
+    /// An earlier guard has committed, and the latest one began with a savepoint.
+    SinceSavepoint,
+}
+
+impl<DB: Database, S: Sessions<DB> + ?Sized> OpenTransaction<DB, S> {
+    /// Begins a transaction. If the store has moved to its thread, the transaction begins there, because a connection
+    /// depends on the runtime that opens it.
+    pub(crate) async fn begin(database: Arc<S>) -> Result<Self, sqlx::Error> {
+        let store_thread = database.home().and_then(Home::thread);
+        let sessions = Arc::clone(&database);
+        let begin = async move {
+            let transaction = database.begin().await?;
+            Ok(Self {
+                transaction: Some(transaction),
+                database,
+                writes_at_start: None,
+                uncommitted: Uncommitted::Nothing,
+                has_savepoint: false,
+            })
+        };
+        let Some(store_thread) = store_thread else { return begin.await };
+
+        // Unlike a `JoinHandle`, a `JoinSet` stops its task when it is dropped.
+        let mut task = JoinSet::new();
+        task.spawn_on(async move { finish_or_close(sessions.server(), begin).await }, &store_thread.0);
+        let joined = task.join_next().await.expect("the set has a task");
+        joined.map_err(|error| sqlx::Error::Io(error.into()))?
+    }
+
+    pub(crate) fn connection(&self) -> &DB::Connection {
+        self.transaction.as_ref().expect(NOT_ENDED)
+    }
+
+    pub(crate) fn connection_mut(&mut self) -> &mut DB::Connection {
+        self.transaction.as_mut().expect(NOT_ENDED)
+    }
+
+    /// Rolls back and restores the session, as [`Sessions::undo`] describes. This must not be cancelled.
+    pub(crate) async fn undo(self) -> Result<(), sqlx::Error> {
+        let (database, transaction) = self.into_parts();
+        database.undo(transaction).await
+    }
+
+    /// Unwraps the sqlx transaction. The caller then has to end that transaction, and to restore the session.
+    pub(crate) fn into_parts(mut self) -> (Arc<S>, Transaction<'static, DB>) {
+        (Arc::clone(&self.database), self.transaction.take().expect(NOT_ENDED))
+    }
+}
+
+/// The methods that only transactional mode needs.
+impl<DB: Database> OpenTransaction<DB> {
+    /// Begins a run's transaction. Only with `counts_writes` can [`has_written`](Self::has_written) tell later whether
+    /// the transaction has written.
+    pub(super) async fn begin_counting(
+        database: Arc<dyn Transact<DB>>,
+        counts_writes: bool,
+    ) -> Result<Self, sqlx::Error> {
+        let mut open = Self::begin(database).await?;
+        if counts_writes {
+            let connection = open.transaction.as_mut().expect(NOT_ENDED);
+            let is_new = true;
+            open.writes_at_start = Some(open.database.count_writes(connection, is_new).await?);
+        }
+        Ok(open)
+    }
+
+    /// Returns whether the transaction may have written since it began.
+    pub(super) async fn has_written(&mut self) -> Result<bool, sqlx::Error> {
+        let connection = self.transaction.as_mut().expect(NOT_ENDED);
+        let is_new = false;
+        let writes = self.database.count_writes(connection, is_new).await?;
+        Ok(self.writes_at_start != Some(writes))
+    }
+
+    /// Sets the savepoint to which the next guard returns unless it commits.
+    pub(super) async fn set_savepoint(&mut self) -> Result<(), sqlx::Error> {
+        let statements = if self.has_savepoint { REPLACE_SAVEPOINT } else { SET_SAVEPOINT };
+
+        // If this call fails or is cancelled, the savepoint may be gone, and releasing it again would fail.
+        self.has_savepoint = false;
+        let connection = self.transaction.as_mut().expect(NOT_ENDED);
+        self.database.send(connection, statements).await?;
+
+        self.has_savepoint = true;
+        self.uncommitted = Uncommitted::SinceSavepoint;
+        Ok(())
+    }
+
+    /// Undoes the writes of a guard that has a savepoint and has not committed. If this is cancelled, the next call
+    /// repeats it.
+    pub(super) async fn return_to_savepoint(&mut self) -> Result<(), sqlx::Error> {
+        if self.uncommitted == Uncommitted::SinceSavepoint {
+            let connection = self.transaction.as_mut().expect(NOT_ENDED);
+            self.database.send(connection, RETURN_TO_SAVEPOINT).await?;
+            self.uncommitted = Uncommitted::Nothing;
+        }
+        Ok(())
+    }
+
+    /// Completes the record and commits, or rolls back. This must not be cancelled.
+    ///
+    /// `is_awaited` returns whether the layer is still waiting for the result. If it is not, this does not commit. The
+    /// layer may already have read the record as in flight, and relies on it staying uncompleted.
+    ///
+    /// Every error is retryable, because another transaction may accept the response.
+    pub(super) async fn commit(
+        mut self,
+        completion: &Call,
+        is_awaited: impl Fn() -> bool + Send,
+    ) -> Result<Committed, StoreError> {
+        if let Err(error) = self.return_to_savepoint().await {
+            return Err(self.database.failed(error).into_unavailable());
+        }
+
+        let connection = self.transaction.as_mut().expect(NOT_ENDED);
+        let written = self.database.write(connection, completion).await;
+
+        // From here on, this function ends the transaction itself, so the drop of `self` must not undo it.
+        let transaction = self.transaction.take().expect(NOT_ENDED);
+        let outcome = match written {
+            #[cfg(any(feature = "mysql", feature = "postgres"))]
+            Ok(Completion::Committed) => return Ok(Committed::Applied),
+            Ok(Completion::Uncommitted(Committed::Applied)) if is_awaited() => {
+                return match self.database.commit(transaction).await {
+                    Ok(()) => Ok(Committed::Applied),
+                    Err(error) => Err(self.database.failed(error).into_unavailable()),
+                };
+            }
+            Ok(Completion::Uncommitted(Committed::Applied)) => Err(StoreError::unavailable("the commit timed out")),
+            Ok(Completion::Uncommitted(not_applied)) => Ok(not_applied),
+            Err(error) => Err(error.into_unavailable()),
+        };
+
+        self.database.roll_back(transaction).await;
+        outcome
+    }
+}
+
+impl<DB: Database, S: Sessions<DB> + ?Sized> Drop for OpenTransaction<DB, S> {
+    fn drop(&mut self) {
+        let Some(transaction) = self.transaction.take() else { return };
+
+        // If the runtime is shutting down, sqlx closes the connection.
+        if Handle::try_current().is_err() {
+            return;
+        }
+
+        let database = Arc::clone(&self.database);
+        let undo = async move { database.undo(transaction).await };
+        // Dropping this future moves the rollback to the background.
+        drop(finish_or_close(self.database.server(), undo));
+    }
+}
