@@ -2,18 +2,23 @@
 //!
 //! sqlx ignores the parameters that it does not know, including those that request TLS, and logs their values. So this
 //! module passes on only the parameters that sqlx knows.
+//!
+//! The PostgreSQL and MySQL stores and the CLI call [`Address::read`]. It splits the URL, lets [`Parameters`] sort the
+//! query, and has sqlx parse the URL that remains. [`UrlOptions`] covers the differences between the two databases.
 
-use std::{env, str::FromStr};
-
-use percent_encoding::percent_decode_str;
+use std::str::FromStr;
 
 use super::{
     is_unambiguous,
-    tls::{Demands, Tls},
+    parameters::{Context, InvalidQuery, Parameters, decode, normalize},
+    tls::Tls,
 };
 use crate::store::{StoreError, sql::logging::mute};
 
-const ESCAPE: &str = "escape special characters in the password as %XX";
+/// The usual scheme of PostgreSQL's URLs.
+const POSTGRES_SCHEME: &str = "postgres";
+
+const ESCAPE_ADVICE: &str = "escape special characters in the password as %XX";
 
 /// A parsed URL.
 #[derive(Debug)]
@@ -50,93 +55,41 @@ impl<O: UrlOptions> Address<O> {
     ///
     /// Fails if the URL is invalid. The message quotes no part of the URL.
     pub fn read(url: &str) -> Result<Self, String> {
-        let usual = O::SCHEMES[0];
-        let unreadable = |why: &str| {
-            format!(
-                "the address of the database cannot be read; write {usual}://USER:PASSWORD@HOST:PORT/DATABASE, and {why}"
-            )
+        let usual_scheme = O::SCHEMES[0];
+        let mut url = UrlParts::split(url, O::SCHEMES)?;
+        url.add_host_for_socket(usual_scheme);
+
+        let context = Context {
+            is_postgres: usual_scheme == POSTGRES_SCHEME,
+            jdbc_scheme: url.jdbc_scheme.as_deref(),
+            has_credentials: url.location.contains('@'),
+            known_to_sqlx: O::PARAMETERS,
         };
-        let url = url.trim().replace(['\t', '\n', '\r'], "");
-        let (scheme, rest) = url.strip_prefix("jdbc:").unwrap_or(&url).split_once("://").unwrap_or_default();
-        // SQLAlchemy appends the name of its driver.
-        let scheme = scheme.split('+').next().unwrap_or_default().to_ascii_lowercase();
-        if !O::SCHEMES.contains(&&*scheme) {
-            return Err(format!("the URL has to start with {usual}://"));
-        }
-        if rest.contains('#') || !is_unambiguous(&format!("{usual}://{rest}")) {
-            return Err(unreadable(ESCAPE));
-        }
-        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (place, query) = with_host(usual, place, query).unwrap_or_else(|| (place.to_owned(), query.to_owned()));
-        let pairs: Vec<_> = query
-            .split('&')
-            .filter(|pair| !pair.is_empty())
-            .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-            .collect();
-        let has_key = pairs.iter().any(|(name, _)| plain(name) == "sslkey")
-            || usual == "postgres" && env::var_os("PGSSLKEY").is_some();
-        let mut demands = Demands::new(url.starts_with("jdbc:").then_some(&*scheme));
-        demands.has_ca = usual == "postgres" && env::var_os("PGSSLROOTCERT").is_some();
-        let mut kept = Vec::new();
-        let mut warnings = Vec::new();
-        let mut credentials = Vec::new();
-        let mut follows_password = false;
-        for (name, value) in pairs {
-            let word = plain(name);
-            let exact = decoded(name);
-            let is_password = word.contains("password") || word == "pwd";
-            let hides_tls = |(_, tail): (&str, &str)| ["ssl", "tls"].iter().any(|word| plain(tail).contains(word));
-            if !is_password && value.split_once(['?', ';']).is_some_and(hides_tls) {
-                return Err(unreadable("separate its parameters with &"));
+        let Parameters { for_sqlx, credentials, tls, mut warnings, .. } = match Parameters::read(&url.query, &context) {
+            Ok(parameters) => parameters,
+            Err(InvalidQuery::WrongSeparator) => {
+                return Err(unreadable(usual_scheme, "separate its parameters with &"));
             }
-            let lack = match (demands.add(&word, &plain(value)), &*word) {
-                (Err(why), _) => return Err(format!("the address of the database cannot be read, because {why}")),
-                (Ok(Some(lack)), _) => lack,
-                (_, "sslcert" | "sslkey") if has_key => {
-                    demands.implied = demands.implied.max(Some(Tls::Required));
-                    kept.push(format!("{word}={value}"));
-                    ""
-                }
-                // For Prisma, `sslcert` is the CA's certificate.
-                (_, "sslrootcert" | "sslca" | "sslcert" | "serversslcert") if !value.starts_with("classpath") => {
-                    demands.has_ca = true;
-                    demands.implied = demands.implied.max(Some(Tls::VerifyCa));
-                    kept.push(format!("ssl-ca={value}"));
-                    ""
-                }
-                _ if O::PARAMETERS.contains(&&*exact) || usual == "postgres" && exact.starts_with("options[") => {
-                    kept.push(format!("{name}={value}"));
-                    ""
-                }
-                (_, "user" | "password") if !place.contains('@') => {
-                    credentials.push((word.clone(), decoded(value)));
-                    ""
-                }
-                // The store detects a pooler automatically.
-                (_, "pgbouncer" | "supa") => "",
-                // Applying this parameter would move a running service to a table that has none of its keys.
-                (_, "schema" | "currentschema") => "is ignored; choose the schema with the store's setter `schema`",
-                _ => {
-                    if word.contains("ssl") || word.contains("tls") || word.contains("certificate") {
-                        demands.implied = demands.implied.max(Some(Tls::Required));
-                    }
-                    "is not supported by sqlx, and is ignored"
-                }
-            };
-            // Hide the name of a parameter after the password, because it may be the rest of a password with an
-            // unescaped `&`.
-            let shown = if follows_password { "after the password".to_owned() } else { format!("`{name}`") };
-            warnings.extend((!lack.is_empty()).then(|| format!("the URL's parameter {shown} {lack}")));
-            follows_password |= is_password;
+            Err(InvalidQuery::UnknownSslMode) => {
+                return Err("the address of the database cannot be read, because its sslmode is unknown".to_owned());
+            }
+        };
+
+        // sqlx's error may quote the URL, and sqlx logs malformed lines of `.pgpass`. Both can show a password.
+        let url_for_sqlx = format!("{usual_scheme}://{}?{}", url.location, for_sqlx.join("&"));
+        let Ok(mut options) = mute(|| url_for_sqlx.parse::<O>()) else {
+            return Err(unreadable(usual_scheme, &format!("name one host, and {ESCAPE_ADVICE}")));
+        };
+
+        for credential in &credentials {
+            options = options.with_credential(&credential.name, &credential.value);
         }
-        // sqlx's error may quote the URL, and sqlx logs malformed lines of `.pgpass`.
-        let options = mute(|| format!("{usual}://{place}?{}", kept.join("&")).parse::<O>())
-            .map_err(|_| unreadable(&format!("name one host, and {ESCAPE}")))?;
-        let options = credentials.iter().fold(options, |options, (name, value)| options.with_credential(name, value));
-        let options = options.with_tls(|default| {
-            let level = demands.level(default);
-            warnings.extend(demands.shortfall(level).map(str::to_owned));
-            level
+        let options = options.with_tls(|default_mode| {
+            let mode = tls.mode(default_mode);
+            if let Some(warning) = tls.warning(mode) {
+                warnings.push(warning.to_owned());
+            }
+            mode
         });
         Ok(Self { options, warnings })
     }
@@ -151,9 +104,85 @@ impl<O: UrlOptions> Address<O> {
     }
 }
 
+/// A URL, split as far as is needed before sqlx parses it.
+struct UrlParts {
+    /// The scheme after `jdbc:`, if the URL has that prefix.
+    jdbc_scheme: Option<String>,
+    /// Everything between `://` and `?`: the credentials, the host, the port and the database.
+    location: String,
+    query: String,
+}
+
+impl UrlParts {
+    /// Splits a URL. Fails unless it has one of `schemes`, and its password ends where the user meant it to.
+    fn split(url: &str, schemes: &[&str]) -> Result<Self, String> {
+        let usual_scheme = schemes[0];
+        let url = url.trim().replace(['\t', '\n', '\r'], "");
+        let after_jdbc = url.strip_prefix("jdbc:");
+        let (scheme, rest) = after_jdbc.unwrap_or(&url).split_once("://").unwrap_or_default();
+
+        // SQLAlchemy appends the name of its driver, as in `postgresql+asyncpg`.
+        let scheme = scheme.split('+').next().unwrap_or_default().to_ascii_lowercase();
+        if !schemes.contains(&scheme.as_str()) {
+            return Err(format!("the URL has to start with {usual_scheme}://"));
+        }
+        if rest.contains('#') || !is_unambiguous(&format!("{usual_scheme}://{rest}")) {
+            return Err(unreadable(usual_scheme, ESCAPE_ADVICE));
+        }
+
+        let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
+        Ok(Self {
+            jdbc_scheme: after_jdbc.is_some().then_some(scheme),
+            location: location.to_owned(),
+            query: query.to_owned(),
+        })
+    }
+
+    /// Rewrites a URL that names a user and a socket but no host, as those of Cloud SQL do, because sqlx needs a host
+    /// after a user.
+    ///
+    /// A URL without a socket stays invalid. Its host may be missing because of an unset variable, which must not lead
+    /// to another database.
+    fn add_host_for_socket(&mut self, usual_scheme: &str) {
+        let Some((credentials, after_credentials)) = self.location.rsplit_once('@') else { return };
+        let lacks_host = after_credentials.is_empty() || after_credentials.starts_with(['/', ':']);
+        if !lacks_host {
+            return;
+        }
+
+        let sqlx_name = if usual_scheme == POSTGRES_SCHEME { "host" } else { "socket" };
+        for parameter in self.query.split('&') {
+            let Some(socket) = socket_path(parameter, sqlx_name) else { continue };
+
+            // pg8000 names the socket's file, which ends in the port. sqlx expects the directory and the port.
+            let socket = socket.replace(".s.PGSQL.", "&port=");
+            self.query = self.query.replacen(parameter, &format!("{sqlx_name}={socket}"), 1);
+            self.location = format!("{credentials}@localhost{after_credentials}");
+            return;
+        }
+    }
+}
+
+/// Returns the value of a `name=value` pair if it is the path of a Unix socket. `sqlx_name` is sqlx's own name for that
+/// parameter.
+fn socket_path<'a>(parameter: &'a str, sqlx_name: &str) -> Option<&'a str> {
+    let (name, value) = parameter.split_once('=')?;
+    let may_name_socket =
+        name == sqlx_name || matches!(normalize(name).as_str(), "unixsock" | "unixsocket" | "socketpath");
+    let is_socket = may_name_socket && decode(value).starts_with('/');
+    is_socket.then_some(value)
+}
+
+/// Returns the error for a malformed URL. It shows the expected form instead of the URL, which may contain a password.
+fn unreadable(scheme: &str, advice: &str) -> String {
+    format!(
+        "the address of the database cannot be read; write {scheme}://USER:PASSWORD@HOST:PORT/DATABASE, and {advice}"
+    )
+}
+
 #[cfg(feature = "postgres")]
 impl UrlOptions for sqlx::postgres::PgConnectOptions {
-    const SCHEMES: &[&str] = &["postgres", "postgresql"];
+    const SCHEMES: &[&str] = &[POSTGRES_SCHEME, "postgresql"];
     const PARAMETERS: &[&str] = &[
         "application_name",
         "dbname",
@@ -169,19 +198,27 @@ impl UrlOptions for sqlx::postgres::PgConnectOptions {
     fn with_tls(self, level: impl FnOnce(Tls) -> Tls) -> Self {
         use sqlx::postgres::PgSslMode as Mode;
 
-        let level = level(match self.get_ssl_mode() {
+        // sqlx has taken this mode from `PGSSLMODE`, unless an earlier call has set it.
+        let current = match self.get_ssl_mode() {
             Mode::Disable | Mode::Allow => Tls::Off,
             Mode::Prefer => Tls::Preferred,
             Mode::Require => Tls::Required,
             Mode::VerifyCa => Tls::VerifyCa,
             Mode::VerifyFull => Tls::VerifyFull,
-        });
-        self.ssl_mode([Mode::Disable, Mode::Prefer, Mode::Require, Mode::VerifyCa, Mode::VerifyFull][level as usize])
+        };
+        self.ssl_mode(match level(current) {
+            Tls::Off => Mode::Disable,
+            Tls::Preferred => Mode::Prefer,
+            Tls::Required => Mode::Require,
+            Tls::VerifyCa => Mode::VerifyCa,
+            Tls::VerifyFull => Mode::VerifyFull,
+        })
     }
 
     fn host_with_optional_tls(&self) -> Option<&str> {
-        let is_optional = matches!(self.get_ssl_mode(), sqlx::postgres::PgSslMode::Prefer);
-        (is_optional && self.get_socket().is_none() && !self.get_host().starts_with('/')).then(|| self.get_host())
+        let is_tls_optional = matches!(self.get_ssl_mode(), sqlx::postgres::PgSslMode::Prefer);
+        let uses_socket = self.get_socket().is_some() || self.get_host().starts_with('/');
+        (is_tls_optional && !uses_socket).then_some(self.get_host())
     }
 
     fn with_credential(self, name: &str, value: &str) -> Self {
@@ -198,44 +235,25 @@ impl UrlOptions for sqlx::mysql::MySqlConnectOptions {
     fn with_tls(self, level: impl FnOnce(Tls) -> Tls) -> Self {
         use sqlx::mysql::MySqlSslMode as Mode;
 
-        let modes = [Mode::Disabled, Mode::Preferred, Mode::Required, Mode::VerifyCa, Mode::VerifyIdentity];
-        self.ssl_mode(modes[level(Tls::Preferred) as usize])
+        self.ssl_mode(match level(Tls::Preferred) {
+            Tls::Off => Mode::Disabled,
+            Tls::Preferred => Mode::Preferred,
+            Tls::Required => Mode::Required,
+            Tls::VerifyCa => Mode::VerifyCa,
+            Tls::VerifyFull => Mode::VerifyIdentity,
+        })
     }
 
     fn host_with_optional_tls(&self) -> Option<&str> {
-        let is_optional = matches!(self.get_ssl_mode(), sqlx::mysql::MySqlSslMode::Preferred);
-        (is_optional && self.get_socket().is_none()).then(|| self.get_host())
+        let is_tls_optional = matches!(self.get_ssl_mode(), sqlx::mysql::MySqlSslMode::Preferred);
+        let uses_socket = self.get_socket().is_some();
+        (is_tls_optional && !uses_socket).then_some(self.get_host())
     }
 
     fn with_credential(self, name: &str, value: &str) -> Self {
-        match (name, value) {
-            (_, "") => self,
-            ("user", _) => self.username(value),
-            _ => self.password(value),
+        if value.is_empty() {
+            return self;
         }
+        if name == "user" { self.username(value) } else { self.password(value) }
     }
-}
-
-/// Rewrites a URL that names a user and a socket but no host, because sqlx needs a host after a user. Returns `None`
-/// for any other URL.
-fn with_host(scheme: &str, place: &str, query: &str) -> Option<(String, String)> {
-    let known = if scheme == "postgres" { "host" } else { "socket" };
-    let (user, rest) = place.rsplit_once('@').filter(|(_, rest)| rest.is_empty() || rest.starts_with(['/', ':']))?;
-    let (pair, socket) = query.split('&').find_map(|pair| {
-        let (name, value) = pair.split_once('=')?;
-        let is_socket = name == known || ["unixsock", "unixsocket", "socketpath"].contains(&&*plain(name));
-        (is_socket && decoded(value).starts_with('/')).then_some((pair, value))
-    })?;
-    // pg8000 names the socket's file, and sqlx its folder.
-    let socket = socket.replace(".s.PGSQL.", "&port=");
-    Some((format!("{user}@localhost{rest}"), query.replacen(pair, &format!("{known}={socket}"), 1)))
-}
-
-/// Returns the letters and digits of a name or value in lower case, so `ssl-mode` and `sslMode` are the same.
-fn plain(text: &str) -> String {
-    decoded(text).chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase()
-}
-
-fn decoded(text: &str) -> String {
-    percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned()
 }

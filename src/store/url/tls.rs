@@ -1,27 +1,10 @@
-//! Interprets the TLS parameters of libpq, JDBC, Prisma, and Go, Node.js and Python drivers.
-
-/// The TLS modes, from the weakest to the strictest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Tls {
-    Off,
-    Preferred,
-    Required,
-    VerifyCa,
-    VerifyFull,
-}
-
-/// The TLS parameters of one URL. If they contradict each other, the strictest wins.
-#[derive(Debug, Default)]
-pub(super) struct Demands {
-    stated: Option<Tls>,
-    /// The mode that other parameters, such as a certificate, imply if the URL states no mode.
-    pub(super) implied: Option<Tls>,
-    pub(super) has_ca: bool,
-    /// What `ssl=true` means to the driver that the URL was written for, if the URL identifies that driver.
-    switch: Option<Tls>,
-    has_switch: bool,
-    has_mode: bool,
-}
+//! Chooses a TLS mode from the URL parameters of libpq, JDBC, Prisma, and Go, Node.js and Python drivers.
+//!
+//! sqlx knows only its own parameter, and would connect in plain text despite any other. So `parameters.rs` parses each
+//! parameter as a [`Demand`], and collects the results in [`Demands`], which chooses the mode. If parameters contradict
+//! each other, the strictest one wins.
+//!
+//! All names and values in this file are in lower case, and have no punctuation: `verifyfull` stands for `verify-full`.
 
 const ANY_CA: &str = "the URL asks to verify the server's CA but not its host name. sqlx also trusts every public CA, so \
     any certificate for any host passes. Set `sslmode=verify-full`";
@@ -32,90 +15,272 @@ const UNUSED_CA: &str =
 const UNCLEAR_SWITCH: &str = "the URL turns TLS on without a mode, so the store does not verify the server, although the \
     drivers of Java and Node.js would. Set `sslmode=verify-full`, or `sslmode=require` if you want no verification";
 
-impl Demands {
-    /// Takes the scheme of a JDBC URL. The JDBC drivers of PostgreSQL and MariaDB verify the server by default, but
-    /// MySQL's does not.
-    pub(super) fn new(jdbc: Option<&str>) -> Self {
-        let switch = jdbc.map(|scheme| if scheme == "mysql" { Tls::Required } else { Tls::VerifyFull });
-        Self { switch, ..Self::default() }
-    }
+const UNREADABLE_SETTINGS: &str =
+    "has settings that sqlx cannot read, so the server's certificate is verified; name its CA with `ssl-ca`";
 
-    /// Adds a parameter, given in lower case and without punctuation. Returns `None` if the parameter does not affect
-    /// the TLS mode. Otherwise returns a warning about what sqlx does not support, which is empty if there is nothing
-    /// to report.
-    pub(super) fn add(&mut self, name: &str, value: &str) -> Result<Option<&'static str>, &'static str> {
-        let is_off = matches!(value, "0" | "false" | "no" | "off" | "disable" | "disabled" | "none");
-        let is_optional = is_off || matches!(value, "allow" | "prefer" | "preferred");
-        let unless_optional = |level| (!is_optional).then_some(level);
-        let is_on = matches!(value, "" | "1" | "true" | "yes" | "on");
-        self.has_switch |= is_on && matches!(name, "ssl" | "usessl");
-        self.has_mode |= name == "sslmode";
-        let (level, lack) = match (name, value) {
-            ("trustservercertificate", _) | ("sslfactory", "orgpostgresqlsslnonvalidatingfactory") => {
-                if !is_off {
-                    self.switch = Some(Tls::Required);
-                    self.implied = self.implied.max(Some(Tls::Required));
-                }
-                (None, "")
+const REPLACED_BY_TLS: &str =
+    "is not supported by sqlx, so TLS is required instead; add `sslmode=verify-full` to verify the server";
+
+const USUAL_NEGOTIATION: &str = "is not supported by sqlx, so TLS is required and negotiated in the usual way";
+
+/// The TLS modes, from the weakest to the strictest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tls {
+    /// Plain text.
+    Off,
+    /// TLS if the server supports it, and otherwise plain text.
+    Preferred,
+    /// TLS with any certificate.
+    Required,
+    /// TLS with a certificate from a trusted CA.
+    VerifyCa,
+    /// TLS with a certificate from a trusted CA that is valid for the host name.
+    VerifyFull,
+}
+
+/// What one parameter asks for.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Demand {
+    /// `sslmode` names this mode. It also overrides what a [`Switch`](Self::Switch) means to its driver.
+    SslMode(Tls),
+    /// Another parameter asks for this mode.
+    Mode(Tls),
+    /// The parameter asks for something that sqlx does not support, and `mode` replaces that.
+    Substitute { mode: Tls, problem: &'static str },
+    /// The parameter only turns TLS on, like `ssl=true`. Whether that verifies the server depends on the driver.
+    Switch,
+    /// The parameter turns off the verification of the server's certificate.
+    TrustAnyCertificate,
+    /// The parameter turns off the verification of the host name in the server's certificate.
+    TrustAnyHostName,
+    /// The parameter is about TLS, but its value asks for nothing, like `requireSSL=false`.
+    Nothing,
+}
+
+/// The error for an unknown value of `sslmode`.
+pub(super) struct UnknownSslMode;
+
+impl Demand {
+    /// Interprets a parameter. Returns `None` if the parameter does not choose a TLS mode.
+    pub(super) fn parse(name: &str, value: &str) -> Result<Option<Self>, UnknownSslMode> {
+        let demand = match name {
+            "sslmode" => Self::SslMode(parse_sslmode(value)?),
+            "ssl" => parse_ssl(value),
+            "usessl" => parse_use_ssl(value),
+            "tls" => parse_tls(value),
+
+            "sslaccept" if value == "strict" => Self::Mode(Tls::VerifyFull),
+            "sslaccept" => Self::Mode(Tls::Required),
+            "sslrootcert" if value == "system" => Self::Mode(Tls::VerifyFull),
+
+            "requiressl" | "requiretls" => Self::Mode(Tls::Required).unless_optional(value),
+            "verifyservercertificate" | "sslverifycert" => Self::Mode(Tls::VerifyCa).unless_optional(value),
+            "sslverifyidentity" | "sslverifyservercert" => Self::Mode(Tls::VerifyFull).unless_optional(value),
+
+            "trustservercertificate" | "disablesslhostnameverification" if is_off(value) => Self::Nothing,
+            "trustservercertificate" => Self::TrustAnyCertificate,
+            "disablesslhostnameverification" => Self::TrustAnyHostName,
+            "sslfactory" if value == "orgpostgresqlsslnonvalidatingfactory" => Self::TrustAnyCertificate,
+
+            "channelbinding" | "gssencmode" => {
+                Self::Substitute { mode: Tls::Required, problem: REPLACED_BY_TLS }.unless_optional(value)
             }
-            ("disablesslhostnameverification", _) => {
-                if !is_off {
-                    self.switch = self.switch.map(|level| level.min(Tls::VerifyCa));
-                    self.implied = self.implied.max(Some(Tls::Required));
-                }
-                (None, "")
+            "sslnegotiation" if value == "direct" => {
+                Self::Substitute { mode: Tls::Required, problem: USUAL_NEGOTIATION }
             }
-            ("sslmode" | "ssl" | "usessl" | "tls", _) if is_off || value == "allow" => (Some(Tls::Off), ""),
-            ("sslmode" | "ssl" | "usessl" | "tls", _) if is_optional => (Some(Tls::Preferred), ""),
-            ("sslmode" | "ssl" | "tls", "require" | "required" | "noverify" | "skipverify" | "trust") => {
-                (Some(Tls::Required), "")
-            }
-            ("sslmode" | "ssl", "verifyca") => (Some(Tls::VerifyCa), ""),
-            ("sslmode" | "ssl", "verifyfull" | "verifyidentity")
-            | ("sslmode", "1" | "true")
-            | ("sslaccept", "strict")
-            | ("sslrootcert", "system") => (Some(Tls::VerifyFull), ""),
-            ("sslmode", _) => return Err("its sslmode is unknown"),
-            ("ssl" | "usessl", _) if is_on => (Some(Tls::Required), ""),
-            ("sslaccept", _) => (Some(Tls::Required), ""),
-            ("ssl", _) if value.contains("rejectunauthorizedfalse") => (Some(Tls::Required), ""),
-            ("ssl", "rejectunauthorizedtrue") | ("tls", "" | "1" | "true") => (Some(Tls::VerifyFull), ""),
-            ("ssl" | "usessl" | "tls", _) => (
-                Some(Tls::VerifyFull),
-                "has settings that sqlx cannot read, so the server's certificate is verified; name its CA with `ssl-ca`",
-            ),
-            ("requiressl" | "requiretls", _) => (unless_optional(Tls::Required), ""),
-            ("verifyservercertificate" | "sslverifycert", _) => (unless_optional(Tls::VerifyCa), ""),
-            ("sslverifyidentity" | "sslverifyservercert", _) => (unless_optional(Tls::VerifyFull), ""),
-            ("channelbinding" | "gssencmode", _) => (
-                unless_optional(Tls::Required),
-                "is not supported by sqlx, so TLS is required instead; add `sslmode=verify-full` to verify the server",
-            ),
-            ("sslnegotiation", _) => (
-                (value == "direct").then_some(Tls::Required),
-                "is not supported by sqlx, so TLS is required and negotiated in the usual way",
-            ),
+            "sslnegotiation" => Self::Nothing,
+
             _ => return Ok(None),
         };
-        self.stated = self.stated.max(level);
-        Ok(Some(if level.is_some() { lack } else { "" }))
+        Ok(Some(demand))
     }
 
-    /// Returns the mode to use. `default` is the driver's mode, which `PGSSLMODE` may have raised.
-    pub(super) fn level(&self, default: Tls) -> Tls {
-        match self.stated.max(self.switch.filter(|_| self.has_switch && !self.has_mode)) {
-            Some(optional @ (Tls::Off | Tls::Preferred)) => optional,
-            stated => stated.max(self.implied).map_or(default, |level| level.max(default)),
-        }
-    }
-
-    /// Returns a warning if this mode protects less in sqlx than in the driver that the URL was written for.
-    pub(super) fn shortfall(&self, level: Tls) -> Option<&'static str> {
-        match level {
-            Tls::VerifyCa => Some(ANY_CA),
-            Tls::Preferred | Tls::Required if self.has_ca => Some(UNUSED_CA),
-            Tls::Required if self.has_switch && !self.has_mode && self.switch.is_none() => Some(UNCLEAR_SWITCH),
+    /// Returns the end of a warning about the parameter, if sqlx cannot do exactly what it asks for.
+    pub(super) fn problem(self) -> Option<&'static str> {
+        match self {
+            Self::Substitute { problem, .. } => Some(problem),
             _ => None,
         }
+    }
+
+    /// Drops the demand if the parameter's value is one like `false` or `prefer`.
+    fn unless_optional(self, value: &str) -> Self {
+        if optional_mode(value).is_some() { Self::Nothing } else { self }
+    }
+}
+
+fn parse_sslmode(value: &str) -> Result<Tls, UnknownSslMode> {
+    if let Some(mode) = optional_mode(value) {
+        return Ok(mode);
+    }
+    if is_unverified(value) {
+        return Ok(Tls::Required);
+    }
+    match value {
+        "verifyca" => Ok(Tls::VerifyCa),
+        "verifyfull" | "verifyidentity" | "1" | "true" => Ok(Tls::VerifyFull),
+        _ => Err(UnknownSslMode),
+    }
+}
+
+/// Interprets `ssl`, whose value can be a boolean, a mode, or a JSON object such as `{"rejectUnauthorized":true}`.
+fn parse_ssl(value: &str) -> Demand {
+    if let Some(mode) = optional_mode(value) {
+        return Demand::Mode(mode);
+    }
+    if is_on(value) {
+        return Demand::Switch;
+    }
+    if is_unverified(value) || value.contains("rejectunauthorizedfalse") {
+        return Demand::Mode(Tls::Required);
+    }
+    match value {
+        "verifyca" => Demand::Mode(Tls::VerifyCa),
+        "verifyfull" | "verifyidentity" | "rejectunauthorizedtrue" => Demand::Mode(Tls::VerifyFull),
+        _ => UNREADABLE_VALUE,
+    }
+}
+
+/// Interprets JDBC's `useSSL`.
+fn parse_use_ssl(value: &str) -> Demand {
+    if let Some(mode) = optional_mode(value) {
+        return Demand::Mode(mode);
+    }
+    if is_on(value) { Demand::Switch } else { UNREADABLE_VALUE }
+}
+
+/// Interprets `tls`. Unlike `ssl=true`, `tls=true` always verifies the server.
+fn parse_tls(value: &str) -> Demand {
+    if let Some(mode) = optional_mode(value) {
+        return Demand::Mode(mode);
+    }
+    if is_unverified(value) {
+        return Demand::Mode(Tls::Required);
+    }
+    match value {
+        "" | "1" | "true" => Demand::Mode(Tls::VerifyFull),
+        _ => UNREADABLE_VALUE,
+    }
+}
+
+/// What an unknown value of `ssl`, `useSSL` or `tls` counts as. No mode but the strictest is sure to protect as much as
+/// that value asks for.
+const UNREADABLE_VALUE: Demand = Demand::Substitute { mode: Tls::VerifyFull, problem: UNREADABLE_SETTINGS };
+
+/// Returns the mode for a value that permits plain text, or `None` for any other value.
+fn optional_mode(value: &str) -> Option<Tls> {
+    if is_off(value) || value == "allow" {
+        return Some(Tls::Off);
+    }
+    matches!(value, "prefer" | "preferred").then_some(Tls::Preferred)
+}
+
+/// Returns whether a value asks for TLS without a verification of the server.
+fn is_unverified(value: &str) -> bool {
+    matches!(value, "require" | "required" | "noverify" | "skipverify" | "trust")
+}
+
+/// Returns whether a value means `true`, as a parameter without a value does too.
+fn is_on(value: &str) -> bool {
+    matches!(value, "" | "1" | "true" | "yes" | "on")
+}
+
+fn is_off(value: &str) -> bool {
+    matches!(value, "0" | "false" | "no" | "off" | "disable" | "disabled" | "none")
+}
+
+/// What all parameters of one URL ask for.
+#[derive(Debug, Default)]
+pub(super) struct Demands {
+    /// The strictest mode that a parameter has asked for.
+    stated: Option<Tls>,
+    /// The strictest mode that other parameters, such as a certificate, imply. It does not override a stated mode that
+    /// permits plain text.
+    implied: Option<Tls>,
+    /// What a [`Demand::Switch`] means to the driver that the URL was written for, if that is known.
+    switch_meaning: Option<Tls>,
+    has_switch: bool,
+    has_sslmode: bool,
+    /// Whether the certificate of a CA is configured.
+    has_ca: bool,
+}
+
+impl Demands {
+    /// Starts without any demand. `jdbc_scheme` is the scheme of a JDBC URL, which identifies the URL's driver.
+    pub(super) fn new(jdbc_scheme: Option<&str>) -> Self {
+        // The JDBC drivers of PostgreSQL and MariaDB verify the server by default, but MySQL's does not.
+        let switch_meaning = jdbc_scheme.map(|scheme| if scheme == "mysql" { Tls::Required } else { Tls::VerifyFull });
+        Self { switch_meaning, ..Self::default() }
+    }
+
+    pub(super) fn add(&mut self, demand: Demand) {
+        match demand {
+            Demand::SslMode(mode) => {
+                self.has_sslmode = true;
+                self.state(mode);
+            }
+            Demand::Mode(mode) | Demand::Substitute { mode, .. } => self.state(mode),
+            Demand::Switch => {
+                self.has_switch = true;
+                self.state(Tls::Required);
+            }
+            // A parameter that relaxes the verification makes sense only with TLS, and so implies it.
+            Demand::TrustAnyCertificate => {
+                self.switch_meaning = Some(Tls::Required);
+                self.imply(Tls::Required);
+            }
+            Demand::TrustAnyHostName => {
+                self.switch_meaning = self.switch_meaning.map(|mode| mode.min(Tls::VerifyCa));
+                self.imply(Tls::Required);
+            }
+            Demand::Nothing => {}
+        }
+    }
+
+    /// Records that a parameter makes sense only with at least this mode.
+    pub(super) fn imply(&mut self, mode: Tls) {
+        self.implied = self.implied.max(Some(mode));
+    }
+
+    /// Records that the certificate of a CA is configured.
+    pub(super) fn note_ca(&mut self) {
+        self.has_ca = true;
+    }
+
+    /// Returns the mode to use. `default` is sqlx's mode, which `PGSSLMODE` may have raised.
+    pub(super) fn mode(&self, default: Tls) -> Tls {
+        let mut stated = self.stated;
+        if self.has_switch_without_sslmode() {
+            stated = stated.max(self.switch_meaning);
+        }
+
+        // A URL that explicitly permits plain text overrides both the default and what its other parameters imply.
+        if let Some(optional @ (Tls::Off | Tls::Preferred)) = stated {
+            return optional;
+        }
+        match stated.max(self.implied) {
+            Some(demanded) => demanded.max(default),
+            None => default,
+        }
+    }
+
+    /// Returns a warning if `mode` protects less in sqlx than in the driver that the URL was written for.
+    pub(super) fn warning(&self, mode: Tls) -> Option<&'static str> {
+        let is_switch_unclear = self.has_switch_without_sslmode() && self.switch_meaning.is_none();
+        match mode {
+            Tls::VerifyCa => Some(ANY_CA),
+            Tls::Preferred | Tls::Required if self.has_ca => Some(UNUSED_CA),
+            Tls::Required if is_switch_unclear => Some(UNCLEAR_SWITCH),
+            _ => None,
+        }
+    }
+
+    /// Records that a parameter asks for this mode.
+    fn state(&mut self, mode: Tls) {
+        self.stated = self.stated.max(Some(mode));
+    }
+
+    fn has_switch_without_sslmode(&self) -> bool {
+        self.has_switch && !self.has_sslmode
     }
 }
