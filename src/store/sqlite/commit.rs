@@ -1,12 +1,16 @@
-//! Begins and ends the transactions of `Attempt::commit`.
+//! Begins and ends the transactions of `Attempt::commit`, which insert a [receipt](../../../ARCHITECTURE.md#glossary).
+//!
+//! `sql::commit` calls the traits that this module implements. The transaction runs on a pool of the application, and
+//! has the same savepoint and commit hook as a handler's transaction, which `transaction.rs` explains. So the closure's
+//! writes cannot commit without the receipt.
 
 use async_trait::async_trait;
-use sqlx::{AssertSqlSafe, Error, Sqlite, SqlitePool, Transaction, query, raw_sql};
+use sqlx::{AssertSqlSafe, Error, Sqlite, SqliteConnection, SqlitePool, Transaction};
 
 use super::{
-    file::BEGIN,
-    statements::RELEASE_SAVEPOINT,
-    transaction::{guard, is_savepoint_missing, undo},
+    connections::BEGIN,
+    errors::is_savepoint_missing,
+    transaction::{RELEASE_SAVEPOINT, protect, roll_back_protected},
 };
 use crate::store::{
     ReceiptStatement, SqlSettings,
@@ -16,38 +20,51 @@ use crate::store::{
     },
 };
 
-struct OfPool(SqlitePool);
+/// The pool that the application has passed to `Attempt::commit`.
+struct ApplicationPool(SqlitePool);
 
 impl Supported for Sqlite {
     fn transaction(pool: &SqlitePool, _: SqlSettings) -> Box<dyn Commit<Self>> {
-        commit::transaction(OfPool(pool.clone()))
+        commit::transaction(ApplicationPool(pool.clone()))
     }
 }
 
 #[async_trait]
-impl Sessions<Sqlite> for OfPool {
+impl Sessions<Sqlite> for ApplicationPool {
     async fn begin(&self) -> Result<Transaction<'static, Sqlite>, Error> {
-        guard(self.0.begin_with(BEGIN).await?).await
+        let transaction = self.0.begin_with(BEGIN).await?;
+        protect(transaction).await
     }
 
     async fn undo(&self, transaction: Transaction<'static, Sqlite>) -> Result<(), Error> {
-        undo(transaction).await
+        roll_back_protected(transaction).await
     }
 }
 
 #[async_trait]
-impl WithReceipt<Sqlite> for OfPool {
-    async fn commit(&self, mut open: Transaction<'static, Sqlite>, receipt: ReceiptStatement) -> Result<(), Error> {
-        let added = async {
-            let released = raw_sql(RELEASE_SAVEPOINT).execute(&mut *open).await;
-            released.map_err(|error| if is_savepoint_missing(&error) { ended_early() } else { error })?;
-            query(AssertSqlSafe(receipt.sql)).bind(receipt.parameter).execute(&mut *open).await
-        };
-        if let Err(error) = added.await {
-            let _ = undo(open).await;
+impl WithReceipt<Sqlite> for ApplicationPool {
+    async fn commit(
+        &self,
+        mut transaction: Transaction<'static, Sqlite>,
+        receipt: ReceiptStatement,
+    ) -> Result<(), Error> {
+        if let Err(error) = insert_receipt(&mut transaction, receipt).await {
+            // The first error is the one that explains the failure.
+            let _ = roll_back_protected(transaction).await;
             return Err(error);
         }
-        open.lock_handle().await?.remove_commit_hook();
-        open.commit().await
+
+        transaction.lock_handle().await?.remove_commit_hook();
+        transaction.commit().await
     }
+}
+
+/// Inserts the receipt, if the transaction in which the closure began is still open.
+async fn insert_receipt(connection: &mut SqliteConnection, receipt: ReceiptStatement) -> Result<(), Error> {
+    if let Err(error) = sqlx::raw_sql(RELEASE_SAVEPOINT).execute(&mut *connection).await {
+        return Err(if is_savepoint_missing(&error) { ended_early() } else { error });
+    }
+
+    sqlx::query(AssertSqlSafe(receipt.sql)).bind(receipt.parameter).execute(connection).await?;
+    Ok(())
 }

@@ -1,132 +1,172 @@
-//! Finds and restores missing indexes, constraints and triggers.
+//! Finds and restores the indexes, constraints and triggers that a table has lost.
 //!
-//! If a table is renamed, its indexes and triggers stay with it and keep their names.
+//! A table loses them if an operator copies it, restores it, or swaps it with another. If a table is renamed, its
+//! indexes and triggers stay with it and keep their names. The store's check reports what [`Table::find_flaw`] finds,
+//! and the migration runs the statements from [`Table::repairs`].
 
 use sqlx::{Error, SqliteConnection};
 
 use super::{
-    file::Table,
-    schema::{misconfigured, number},
+    errors::misconfigured,
+    schema::{Tables, counts_any, fetch_number},
+    table::Table,
 };
 use crate::store::sql::repair::Flaw;
 
+/// An index that the store relies on.
+struct Index {
+    /// The names of its columns in order, separated by spaces.
+    columns: &'static str,
+    must_be_unique: bool,
+}
+
+const RECORDS_KEY: Index = Index { columns: "scope idempotency_key", must_be_unique: true };
+const RECEIPTS_KEY: Index = Index { columns: "scope idempotency_key created_at name_hash", must_be_unique: true };
+const PURGE_INDEX: Index = Index { columns: "purge_at", must_be_unique: false };
+
+/// The condition on `pragma_table_info` that finds the row ID of the records table.
+const IS_ROW_ID: &str = "name = 'id' and type like 'integer' and pk = 1";
+
+/// The condition on `pragma_table_info` that finds a column of the receipts table which rejects nulls.
+const REJECTS_NULLS: &str = "name = 'created_at' and \"notnull\"";
+
 impl Table {
-    /// Returns what the store needs and the tables lack.
+    /// Returns the first thing that the store needs and the tables lack.
     pub(super) async fn find_flaw(&self, connection: &mut SqliteConnection) -> Result<Option<Flaw>, Error> {
-        let table = &self.table;
-        let receipts = format!("{}_receipts", self.table);
-        if !has_index(connection, table, "scope idempotency_key", true).await? {
+        if !has_index(connection, &self.name, &RECORDS_KEY).await? {
             return Ok(Some(Flaw::NoKey));
         }
-        let is_ours = format!("select count(*) from pragma_table_info('{receipts}', 'main') where name = 'name_hash'");
-        if number(connection, &is_ours).await? == 0 {
+
+        // The receipts table is optional, and an unrelated table may have its name.
+        let receipts = self.receipts_name();
+        if !has_column(connection, &receipts, "name = 'name_hash'").await? {
             return Ok(None);
         }
-        if !has_index(connection, &receipts, "scope idempotency_key created_at name_hash", true).await? {
+
+        if !has_index(connection, &receipts, &RECEIPTS_KEY).await? {
             return Ok(Some(Flaw::ReceiptsWithoutKey));
         }
-        // A superseded run's receipt has nulls. A conflict clause or a trigger could turn that error into a success.
-        let is_fenced = format!(
-            "select count(*) from pragma_table_info('{receipts}', 'main') where name = 'created_at' and \"notnull\" \
-             and not exists (select 1 from main.sqlite_schema where tbl_name = '{receipts}' and ( \
-                 type = 'table' and (sql like '%conflict%ignore%' or sql like '%conflict%replace%') \
-                 or type = 'trigger' and sql like '%raise%(%ignore%'))"
-        );
-        if number(connection, &is_fenced).await? == 0 {
+        if !rejects_late_receipts(connection, &receipts).await? {
             return Ok(Some(Flaw::Unfenced));
         }
-        let is_tied = format!(
-            "select count(*) from main.sqlite_schema where type = 'trigger' and name = '{table}_removed' \
-             and tbl_name = '{table}' and lower(sql) glob '*{receipts}[^a-z0-9_]*'"
-        );
-        Ok((number(connection, &is_tied).await? == 0).then_some(Flaw::Untied))
+        if !has_delete_trigger(connection, &self.name, &receipts).await? {
+            return Ok(Some(Flaw::Untied));
+        }
+        Ok(None)
     }
 
-    /// Returns the statements that add what is missing, which may be none.
-    pub(super) async fn repairs(
-        &self,
-        connection: &mut SqliteConnection,
-        with_receipts: bool,
-    ) -> Result<String, Error> {
-        let name = self.name();
-        let table = &self.table;
-        let has_receipts = format!("select count(*) from main.sqlite_schema where name = '{table}_receipts'");
-        let is_wanted = with_receipts && number(connection, &has_receipts).await? == 0;
-        let mut statements = match self.find_flaw(connection).await? {
-            Some(flaw @ (Flaw::NoKey | Flaw::ReceiptsWithoutKey | Flaw::Unfenced)) => {
-                if let Some(advice) = self.index_advice(connection, flaw).await? {
-                    return Err(misconfigured(advice));
-                }
-                return Err(misconfigured(format!(
-                    "{}, and SQLite cannot add one; rename that table, run the migration, and copy all rows into the new \
-                     table before the service starts",
-                    flaw.describe(&name)
-                )));
-            }
-            None if !is_wanted => String::new(),
-            _ => format!("drop trigger if exists main.\"{table}_removed\"; {}", self.receipts_ddl()),
-        };
-        if !has_index(connection, table, "purge_at", false).await? {
-            let suffix = number(connection, "pragma schema_version").await?;
-            statements += &format!("create index main.\"{table}_purge_at{suffix}\" on {name} (purge_at);");
+    /// Returns the statements that add what is missing, which may be none. Fails if a table needs a manual repair.
+    pub(super) async fn repairs(&self, connection: &mut SqliteConnection, tables: Tables) -> Result<String, Error> {
+        let table = &self.name;
+        let must_create_receipts =
+            tables == Tables::RecordsAndReceipts && !self.is_receipts_name_used(connection).await?;
+
+        let flaw = self.find_flaw(connection).await?;
+        if let Some(flaw @ (Flaw::NoKey | Flaw::ReceiptsWithoutKey | Flaw::Unfenced)) = flaw {
+            return Err(misconfigured(self.manual_repair_advice(connection, flaw).await?));
+        }
+
+        let mut statements = String::new();
+        if must_create_receipts || flaw == Some(Flaw::Untied) {
+            // A renamed table may still have a trigger with this name, which would keep the DDL from creating one.
+            statements += &format!("drop trigger if exists main.\"{table}_removed\"; {}", self.receipts_ddl());
+        }
+        if !has_index(connection, table, &PURGE_INDEX).await? {
+            let suffix = index_name_suffix(connection).await?;
+            let records = self.quoted_name();
+            statements += &format!("create index main.\"{table}_purge_at{suffix}\" on {records} (purge_at);");
         }
         Ok(statements)
     }
 
-    /// Returns the advice to create a unique index, if that repairs this flaw. It does not repair a table from `create
-    /// table … as select`, which has also lost its row IDs and `not null` constraints.
+    /// Tells an operator how to repair a flaw that a migration does not repair.
+    async fn manual_repair_advice(&self, connection: &mut SqliteConnection, flaw: Flaw) -> Result<String, Error> {
+        if let Some(advice) = self.index_advice(connection, flaw).await? {
+            return Ok(advice);
+        }
+        Ok(format!(
+            "{}, and SQLite cannot add one; rename that table, run the migration, and copy all rows into the new \
+             table before the service starts",
+            flaw.describe(&self.quoted_name())
+        ))
+    }
+
+    /// Returns the advice to create a unique index, or `None` if an index does not repair this flaw.
     pub(super) async fn index_advice(
         &self,
         connection: &mut SqliteConnection,
         flaw: Flaw,
     ) -> Result<Option<String>, Error> {
-        let (suffix, more_columns, needed_column) = match flaw {
-            Flaw::NoKey => ("", "", "name = 'id' and type like 'integer' and pk = 1"),
-            Flaw::ReceiptsWithoutKey => ("_receipts", ", created_at, name_hash", "name = 'created_at' and \"notnull\""),
+        let (table, key, intact_column) = match flaw {
+            Flaw::NoKey => (self.name.clone(), &RECORDS_KEY, IS_ROW_ID),
+            Flaw::ReceiptsWithoutKey => (self.receipts_name(), &RECEIPTS_KEY, REJECTS_NULLS),
             _ => return Ok(None),
         };
-        let table = format!("{}{suffix}", self.table);
-        let is_intact = format!("select count(*) from pragma_table_info('{table}', 'main') where {needed_column}");
-        if number(connection, &is_intact).await? == 0 {
+
+        // A table from `create table … as select` has also lost its row IDs and `not null` constraints.
+        if !has_column(connection, &table, intact_column).await? {
             return Ok(None);
         }
-        // A renamed table may still have the index of an earlier repair.
-        let version = number(connection, "pragma schema_version").await?;
-        // `Debug` output and JSON logs would escape double quotes, so that the statement could not be pasted.
+
+        let suffix = index_name_suffix(connection).await?;
+        let columns = key.columns.replace(' ', ", ");
+        // The names are in brackets, because `Debug` output and JSON logs would escape double quotes, so that the
+        // statement could not be pasted.
         Ok(Some(format!(
-            "{}; add it with `create unique index [{table}_key{version}] on [{table}] \
-             (scope, idempotency_key{more_columns})`, and then run `migrate`",
-            flaw.describe(&self.name())
+            "{}; add it with `create unique index [{table}_key{suffix}] on [{table}] ({columns})`, \
+             and then run `migrate`",
+            flaw.describe(&self.quoted_name())
         )))
     }
 
-    /// Fails if the path now leads to a different file than on the first call. Open connections keep writing to the old
-    /// file.
-    #[cfg(unix)]
-    pub(super) fn check_same_file(&self) -> Result<(), Error> {
-        use std::{fs, os::unix::fs::MetadataExt};
-
-        let file = fs::metadata(self.path()).ok().map(|file| file.ino());
-        if *self.inode.get_or_init(|| file) == file {
-            return Ok(());
-        }
-        Err(misconfigured(format!(
-            "the file {} was replaced or removed while the store had it open, so the store's records are not in it; \
-             put the original file back before you restart the service",
-            self.path().display()
-        )))
+    /// Returns whether anything in the database has the name of the receipts table.
+    async fn is_receipts_name_used(&self, connection: &mut SqliteConnection) -> Result<bool, Error> {
+        let receipts = self.receipts_name();
+        counts_any(connection, format!("select count(*) from main.sqlite_schema where name = '{receipts}'")).await
     }
 }
 
-async fn has_index(
-    connection: &mut SqliteConnection,
-    table: &str,
-    columns: &str,
-    is_unique: bool,
-) -> Result<bool, Error> {
+/// Returns whether a table has an index that covers all rows, and has exactly the columns of `index`.
+async fn has_index(connection: &mut SqliteConnection, table: &str, index: &Index) -> Result<bool, Error> {
+    let Index { columns, must_be_unique } = index;
     let count = format!(
-        "select count(*) from pragma_index_list('{table}', 'main') i where not i.partial and i.\"unique\" >= {is_unique} \
-         and '{columns}' = (select group_concat(name, ' ') from (select name from pragma_index_info(i.name, 'main') order by seqno))"
+        "select count(*) from pragma_index_list('{table}', 'main') i \
+         where not i.partial and i.\"unique\" >= {must_be_unique} and '{columns}' = \
+         (select group_concat(name, ' ') from (select name from pragma_index_info(i.name, 'main') order by seqno))"
     );
-    Ok(number(connection, &count).await? > 0)
+    counts_any(connection, count).await
+}
+
+/// Returns whether a table has a column whose row in `pragma_table_info` meets `condition`.
+async fn has_column(connection: &mut SqliteConnection, table: &str, condition: &str) -> Result<bool, Error> {
+    counts_any(connection, format!("select count(*) from pragma_table_info('{table}', 'main') where {condition}")).await
+}
+
+/// Returns whether inserting the receipt of a superseded run fails.
+///
+/// That receipt has nulls, so the table has to reject those. It must also have no conflict clause or trigger that could
+/// turn the error into a success.
+async fn rejects_late_receipts(connection: &mut SqliteConnection, receipts: &str) -> Result<bool, Error> {
+    let condition = format!(
+        "{REJECTS_NULLS} \
+         and not exists (select 1 from main.sqlite_schema where tbl_name = '{receipts}' and ( \
+             type = 'table' and (sql like '%conflict%ignore%' or sql like '%conflict%replace%') \
+             or type = 'trigger' and sql like '%raise%(%ignore%'))"
+    );
+    has_column(connection, receipts, &condition).await
+}
+
+/// Returns whether the records table has the trigger that deletes receipts, and that trigger names the receipts table.
+async fn has_delete_trigger(connection: &mut SqliteConnection, table: &str, receipts: &str) -> Result<bool, Error> {
+    let count = format!(
+        "select count(*) from main.sqlite_schema where type = 'trigger' and name = '{table}_removed' \
+         and tbl_name = '{table}' and lower(sql) glob '*{receipts}[^a-z0-9_]*'"
+    );
+    counts_any(connection, count).await
+}
+
+/// Returns a number that makes the name of a new index unique. A renamed table may still have the original index, or
+/// that of an earlier repair.
+async fn index_name_suffix(connection: &mut SqliteConnection) -> Result<i64, Error> {
+    fetch_number(connection, "pragma schema_version").await
 }

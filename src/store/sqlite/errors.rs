@@ -1,0 +1,129 @@
+//! Interprets SQLite's result codes, and converts its errors into store errors.
+//!
+//! Each statement's error goes through [`Table::failed`]. That function decides whether a batch is split to find the
+//! call at fault, and adds advice where an operator has to act, because SQLite's own messages rarely say what to do.
+
+use std::{fmt::Display, path::Path};
+
+use sqlx::Error;
+
+use super::table::Table;
+use crate::store::{
+    StoreError, diagnosed,
+    error::Retry,
+    sql::{Explained, missing, sqlite_code, sqlite_primary_code},
+};
+
+// The primary result codes, as <https://www.sqlite.org/rescode.html> names them without `SQLITE_`.
+const ERROR: u32 = 1;
+const BUSY: u32 = 5;
+const LOCKED: u32 = 6;
+const READONLY: u32 = 8;
+const IOERR: u32 = 10;
+const CORRUPT: u32 = 11;
+const FULL: u32 = 13;
+const CANTOPEN: u32 = 14;
+const TOOBIG: u32 = 18;
+const CONSTRAINT: u32 = 19;
+const MISMATCH: u32 = 20;
+const NOTADB: u32 = 26;
+
+// The extended result codes.
+const CONSTRAINT_CHECK: u32 = 275;
+const CONSTRAINT_UNIQUE: u32 = 2067;
+
+const URL_ADVICE: &str = "the database cannot be opened; its path looks like a URL. Pass a file's path, such as \
+    `shop.db`, or create a `SqlitePool` from the URL and call `SqliteStore::new`";
+
+impl Table {
+    /// Converts a database error into a store error.
+    pub(super) fn failed(&self, error: Error) -> StoreError {
+        match sqlite_primary_code(&error) {
+            Some(ERROR) if message_starts_with(&error, "no such table") => {
+                StoreError::unavailable(missing("SqliteStore", &self.quoted_name(), Some(error)))
+            }
+            // Any other error of a statement comes from a trigger, which may fail for only one call of a batch.
+            Some(ERROR) => StoreError::unavailable(error).with(Retry::SplitBatch),
+            Some(TOOBIG | CONSTRAINT | MISMATCH) => StoreError::rejected(error).with(Retry::SplitBatch),
+            Some(CANTOPEN) if self.printable_path().is_none() => {
+                StoreError::unavailable(Explained { advice: URL_ADVICE.to_owned(), source: Some(error) })
+            }
+            _ => self.unavailable(error),
+        }
+    }
+
+    /// Converts an error that concerns the whole database, and adds advice if its cause is known.
+    fn unavailable(&self, error: Error) -> StoreError {
+        if let Some(problem) = describe_problem(&error, self.path()) {
+            let path = self.printable_path().unwrap_or(Path::new("file"));
+            let advice = format!("the database {} {problem}", path.display());
+            return StoreError::unavailable(Explained { advice, source: Some(error) });
+        }
+
+        match error {
+            // This unwraps what `misconfigured` has wrapped.
+            Error::Configuration(problem) => StoreError::unavailable(problem),
+            other => StoreError::unavailable(other),
+        }
+    }
+}
+
+/// Returns what an error says about the database file, as words that follow the file's name.
+fn describe_problem(error: &Error, file: &Path) -> Option<&'static str> {
+    if matches!(error, Error::PoolTimedOut) {
+        return Some("is locked; a handler's transaction or another write of this process takes too long");
+    }
+
+    let problem = match sqlite_primary_code(error)? {
+        BUSY | LOCKED => "is locked; another connection has held its write lock for too long",
+        READONLY => "cannot be written; the file, its directory or the connection is read-only",
+        IOERR => "could not be read or written",
+        CORRUPT => {
+            "is damaged; run `pragma integrity_check`, and keep the file, because a backup lacks the newest keys"
+        }
+        FULL => "cannot be written; the disk is full",
+        CANTOPEN if !has_directory(file) => "cannot be opened; its directory does not exist",
+        CANTOPEN => {
+            "cannot be opened; check that it exists, and that this process can read and write it and its directory"
+        }
+        NOTADB => "is not a SQLite database",
+        _ => return None,
+    };
+    Some(problem)
+}
+
+/// Returns whether the directory of a file exists. A bare file name is in the current directory.
+fn has_directory(file: &Path) -> bool {
+    file.parent().is_none_or(|directory| directory.as_os_str().is_empty() || directory.is_dir())
+}
+
+/// Wraps a problem that the store has found itself in a database error, so that a check needs only one error type.
+pub(super) fn misconfigured(problem: impl Display) -> Error {
+    Error::Configuration(diagnosed(problem.to_string()).into())
+}
+
+/// Returns whether another connection holds the lock.
+pub(super) fn is_busy(error: &Error) -> bool {
+    matches!(sqlite_primary_code(error), Some(BUSY | LOCKED))
+}
+
+/// Returns whether a value is too long, or violates a check or a unique index.
+pub(super) fn is_about_values(error: &Error) -> bool {
+    matches!(sqlite_code(error), Some(TOOBIG | CONSTRAINT_CHECK | CONSTRAINT_UNIQUE))
+}
+
+/// Returns whether a statement has named a savepoint that does not exist.
+pub(super) fn is_savepoint_missing(error: &Error) -> bool {
+    message_starts_with(error, "no such savepoint")
+}
+
+/// Returns whether an error comes from the file, the disk or the connection itself, so that the connection should be
+/// closed. A lock or a rejected statement leaves it usable.
+pub(super) fn may_have_broken_connection(error: &Error) -> bool {
+    !matches!(sqlite_primary_code(error), Some(BUSY | LOCKED | ERROR | TOOBIG | CONSTRAINT | MISMATCH))
+}
+
+/// Returns whether SQLite's message starts with `prefix`. Many different errors share the result code [`ERROR`].
+fn message_starts_with(error: &Error, prefix: &str) -> bool {
+    error.as_database_error().is_some_and(|error| error.message().starts_with(prefix))
+}

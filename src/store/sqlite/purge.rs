@@ -1,0 +1,110 @@
+//! Removes expired records, and returns the space that they took to the file system.
+//!
+//! `Store::purge` calls [`Table::purge`]. All other writes wait while a purge holds the write lock, so it works in
+//! short transactions, and gives up the write connection after each of them.
+
+use std::sync::Arc;
+
+use sqlx::{Error, Row, SqliteConnection};
+
+use super::{statements::query, table::Table};
+use crate::store::StoreError;
+
+/// The maximum number of records that one transaction removes.
+const MAX_RECORDS_PER_TRANSACTION: usize = 256;
+
+/// The minimum number of free pages that are kept for new records.
+const MIN_FREE_PAGES: i64 = 64;
+
+/// One in this many of the file's pages is kept free, if that is more than [`MIN_FREE_PAGES`].
+const FREE_PAGES_DIVISOR: i64 = 8;
+
+/// The value of `pragma auto_vacuum` that means `incremental`.
+const INCREMENTAL_VACUUM: i64 = 2;
+
+impl Table {
+    /// Removes up to `limit` expired records, and returns how many it has removed.
+    pub(super) async fn purge(self: &Arc<Self>, limit: usize) -> Result<usize, StoreError> {
+        let mut total = 0;
+        while total < limit {
+            let max_records = MAX_RECORDS_PER_TRANSACTION.min(limit - total);
+            let table = Arc::clone(self);
+            let remove = async move { table.remove_expired(max_records).await.map_err(|error| table.failed(error)) };
+
+            let removed = self.home.run(remove).await?;
+            if removed == 0 {
+                break;
+            }
+            total += removed;
+        }
+
+        if total > 0 {
+            let table = Arc::clone(self);
+            let shrink = async move { table.shrink().await.map_err(|error| table.failed(error)) };
+            self.home.run(shrink).await?;
+        }
+        Ok(total)
+    }
+}
+
+/// Removes expired records by the index on `purge_at`, up to the requested number. After the first record, it removes
+/// no more than about 4 MiB of responses, so the write lock is not held for long. Only the innermost query may take
+/// the length, because SQLite knows it there without reading the response.
+pub(super) const PURGE: &str = "
+delete from main.{table} where id in (
+    select id from (
+        select id, sum(size) over (order by purge_at, id) - size as before
+        from (
+            select id, purge_at, coalesce(length(response_body), 0) as size from main.{table}
+            where purge_at <= {now} and expires_at <= {now}
+            order by purge_at, id limit $1
+        )
+    ) where before < 4194304
+)
+returning id;
+commit;";
+
+impl Table {
+    /// Removes up to `max_records` expired records in one transaction, and returns how many it has removed.
+    async fn remove_expired(&self, max_records: usize) -> Result<usize, Error> {
+        let limit = i64::try_from(max_records).unwrap_or(i64::MAX);
+        let query = query(&self.statements.purge).bind(limit);
+
+        let mut writer = self.writer_between_batches().await?;
+        let removed_rows = self.transact(&mut writer, query).await?;
+        Ok(removed_rows.len())
+    }
+}
+
+/// Moves the last pages of the file to free ones, and returns the space to the file system.
+pub(super) const SHRINK: &str = "pragma incremental_vacuum(512);
+commit;";
+
+impl Table {
+    /// Returns free pages to the file system, until only those for new records are left.
+    async fn shrink(&self) -> Result<(), Error> {
+        loop {
+            let mut writer = self.writer_between_batches().await?;
+            if !can_shrink(&mut writer).await? {
+                return Ok(());
+            }
+            self.transact(&mut writer, query(&self.statements.shrink)).await?;
+        }
+    }
+}
+
+/// Reads how the file uses its pages.
+const PAGES: &str = "select (select auto_vacuum from pragma_auto_vacuum), (select page_count from pragma_page_count),
+    (select freelist_count from pragma_freelist_count)";
+
+/// Returns whether the file has more free pages than are kept, and is able to give them up. A file that was created
+/// without `auto_vacuum = incremental` keeps its size, and SQLite reuses its free pages.
+async fn can_shrink(connection: &mut SqliteConnection) -> Result<bool, Error> {
+    let row = sqlx::raw_sql(PAGES).fetch_one(connection).await?;
+    let vacuum_mode: i64 = row.try_get(0)?;
+    let total_pages: i64 = row.try_get(1)?;
+    let free_pages: i64 = row.try_get(2)?;
+
+    let pages_to_keep = MIN_FREE_PAGES.max(total_pages / FREE_PAGES_DIVISOR);
+    Ok(vacuum_mode == INCREMENTAL_VACUUM && free_pages > pages_to_keep)
+}
