@@ -159,8 +159,8 @@ impl<DB: Database> Connections<DB> {
         if self.application.is_closed() {
             return Err(Error::PoolClosed);
         }
-        // Borrowing is rare, and without a box it would enlarge the future of every call.
         if !self.may_open_for(purpose) {
+            // Borrowing is rare, and without a box it would enlarge the future of every call.
             return Box::pin(self.borrow()).await;
         }
 
@@ -226,7 +226,7 @@ impl<DB: Database> Connections<DB> {
             }
 
             // At the server's connection limit, sqlx keeps trying to connect even if a connection has become idle. So
-            // the call watches the pool while it waits, and starts over as soon as a new try may succeed.
+            // the call starts over as soon as there is an idle connection, or the generation is outdated.
             let start_over = async {
                 loop {
                     sleep(FALLBACK_DELAY).await;
@@ -290,6 +290,7 @@ impl<DB: Database> Connections<DB> {
             outdated.retire();
         }
 
+        // Borrowed sessions need a generation even if the limit is 0, but sqlx cannot create a pool of that size.
         let generation = Arc::new(Generation::new(&self.application, self.limit.max(1), has_moved));
         *current = Some(Arc::clone(&generation));
         generation

@@ -150,6 +150,7 @@ async fn first_cursor(store: &impl Listing, filter: &Filter) -> Result<Option<Cu
 /// This picks a random time instead of a random key, because the distribution of keys is unknown, whereas records
 /// arrive spread over time.
 async fn random_cursor(store: &impl Listing, random: u64, retention: Duration) -> Result<Option<Cursor>, StoreError> {
+    // Each half of the random number serves one choice.
     let random_for_time = (random >> 32) as u32;
     let random_for_row = random as u32;
 
@@ -166,7 +167,8 @@ async fn random_cursor(store: &impl Listing, random: u64, retention: Duration) -
 
 /// Returns the cursor of a page that begins with the record of this scope and key.
 ///
-/// Keys are printable ASCII, and are ordered by their bytes. So no key lies between `abb` followed by DEL, and `abc`.
+/// A cursor names the key before its page, so this invents one. For the key `abc`, that is `abb` followed by DEL. Keys
+/// are printable ASCII and are ordered by their bytes, so no real key lies between the two.
 fn cursor_before(scope: &str, key: &str) -> Cursor {
     const DEL: char = '\x7f';
 

@@ -42,8 +42,10 @@ impl Switchover {
         *self.is_suspected.lock().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
-    /// Treats a suspected switchover as real, by starting the test period and calling `reconnect`. A store calls this
-    /// before a write, which shows that it is not meant to use a replica. Concurrent calls wait for `reconnect`.
+    /// Treats a suspected switchover as real, by starting the test period and calling `reconnect`. Concurrent calls
+    /// wait for `reconnect`.
+    ///
+    /// A store calls this before it changes a completed record, which shows that it is not meant to use a replica.
     pub(crate) fn confirm(&self, reconnect: impl FnOnce()) {
         let mut is_suspected = self.is_suspected.lock().unwrap_or_else(PoisonError::into_inner);
         if *is_suspected {

@@ -121,6 +121,6 @@ impl Inspect for SqliteStore {
     }
 
     fn keep_abandoned<'a>(&'a self, id: &'a RecordId, token: Token, unsettled: Duration) -> Option<Keeping<'a>> {
-        Some(Box::pin(self.table.keep(id, token, unsettled)))
+        Some(Box::pin(self.table.keep_abandoned(id, token, unsettled)))
     }
 }

@@ -54,7 +54,7 @@ impl Backend for Table {
         calls: &[Call],
         is_fallback: bool,
     ) -> Result<Vec<WriteResult>, StoreError> {
-        // All other calls are waiting for the parts of a failed batch, so those must not wait for a truncation.
+        // A fallback resends part of a failed batch while all other calls wait, so it skips the slow truncation.
         if !is_fallback {
             self.wal.truncate_if_large(writer).await;
         }
@@ -65,7 +65,8 @@ impl Backend for Table {
         Ok(results(calls, &rows))
     }
 
-    /// A steady stream of batches would otherwise keep the only write connection from handlers and the purge.
+    /// Gives up the only write connection if another caller wants it, because a steady stream of batches would
+    /// otherwise starve handlers and the purge.
     fn may_keep(&self, _: &PoolConnection<Sqlite>) -> bool {
         !self.is_writer_wanted()
     }
@@ -101,8 +102,8 @@ impl Parameters {
         parameters
     }
 
-    /// Binds the parameters to the statements of a batch. Their names have a `$`, so that a number means the same value
-    /// in all of those statements.
+    /// Binds the parameters to the statements of a batch. The statements write `$1` instead of `?`, so that they can
+    /// all use the same values.
     pub(super) fn bind(self, query: Query) -> Query {
         query
             .bind(Value::Array(self.all_calls).to_string()) // $1
@@ -141,6 +142,8 @@ impl Parameters {
 
 /// Returns the template of a batch with these kinds of write, without its commit. The statements for other kinds are
 /// omitted, because each statement costs time.
+///
+/// This replaces the placeholders that only batches have, and leaves the others to `statements::fill`.
 pub(super) fn template(kinds: impl IntoIterator<Item = Kind>) -> String {
     let mut text = format!("{EXPIRE}{READ}");
     for kind in kinds {
@@ -203,7 +206,8 @@ fn read_values(scope: &str, key: &str, kind: Kind) -> Value {
 ///
 /// Claims, renewals and completions change existing rows with an upsert, because an `update` would scan the table and
 /// look through the calls for each row. If one statement fails, the whole batch is rolled back. `insert or rollback`
-/// tells SQLite so, which saves the statement its own journal.
+/// tells SQLite so, which saves the statement its own journal. Without `where true`, SQLite would parse the `on` of
+/// `on conflict` as the condition of a join.
 const CLAIM: &str = "
 insert into main.{table} (id, scope, idempotency_key, status, attempt, token, request_hash, created_at, updated_at,
     lease_until, expires_at, purge_at)
@@ -352,7 +356,8 @@ fn results(calls: &[Call], rows: &[SqliteRow]) -> Vec<WriteResult> {
 struct BatchRows<'a> {
     /// The rows of [`READ`], by the index of their call.
     existing: HashMap<i64, &'a SqliteRow>,
-    /// The rows of the writes, by the row ID of their record. A write cannot return the index of its call.
+    /// The rows of the writes, by the row ID of their record. `returning` can name only columns of the table, so these
+    /// rows lack the index of their call.
     changed: HashMap<Option<i64>, &'a SqliteRow>,
 }
 

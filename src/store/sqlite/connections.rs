@@ -94,7 +94,7 @@ struct Pools {
     readers: SqlitePool,
 }
 
-/// What entitles a write of the store to wait for the write connection. It is held until the write has that connection.
+/// How a write of the store has got through [`Pools::queue`]. The write holds its ticket until it has the connection.
 enum QueueTicket<'a> {
     /// The write has reached the front of the queue.
     Front { _guard: MutexGuard<'a, ()> },
@@ -125,7 +125,8 @@ impl Table {
         })
     }
 
-    /// Acquires the write connection for a batch.
+    /// Acquires the write connection for a write of the store, which waits behind handlers for at most [`QUEUE_TIME`].
+    /// After that, it waits only for the connection itself.
     pub(super) async fn writer(&self) -> Result<PoolConnection<Sqlite>, Error> {
         let pools = self.pools();
         let _ticket = match timeout(QUEUE_TIME, pools.queue.lock()).await {
@@ -137,7 +138,8 @@ impl Table {
         self.retry_while_busy(|| self.pools().writer.acquire()).await
     }
 
-    /// Acquires the write connection for a write that is not batched. The batches give it up for that.
+    /// Acquires the write connection for a write that is not batched. The caller counts as
+    /// [wanting](Self::is_writer_wanted) the connection, so the current batch does not keep it for the next one.
     pub(super) async fn writer_between_batches(&self) -> Result<PoolConnection<Sqlite>, Error> {
         let _waiter = self.connections.unbatched_waiters.join();
         self.writer().await
@@ -227,7 +229,7 @@ impl Pools {
             .clone()
             .statement_cache_capacity(STATEMENT_CACHE_CAPACITY)
             .row_buffer_size(ROW_BUFFER_SIZE)
-            // In WAL mode, only `full` fsyncs each commit. On macOS, that also takes the two pragmas below.
+            // In WAL mode, only `full` fsyncs each commit. On macOS, that also requires the two pragmas below.
             .synchronous(SqliteSynchronous::Full)
             .pragma("fullfsync", "on")
             .pragma("checkpoint_fullfsync", "on");

@@ -1,7 +1,7 @@
 //! Interprets SQLite's result codes, and converts its errors into store errors.
 //!
-//! Each statement's error goes through [`Table::failed`]. That function decides whether a batch is split to find the
-//! call at fault, and adds advice where an operator has to act, because SQLite's own messages rarely say what to do.
+//! The errors of the store's own statements go through [`Table::failed`]. That function decides whether a batch is
+//! split to find the call at fault, and adds advice where an operator has to act.
 
 use std::{fmt::Display, path::Path};
 
@@ -61,7 +61,7 @@ impl Table {
         }
 
         match error {
-            // This unwraps what `misconfigured` has wrapped.
+            // The problem comes from `misconfigured`, and is already written for an operator.
             Error::Configuration(problem) => StoreError::unavailable(problem),
             other => StoreError::unavailable(other),
         }
@@ -97,7 +97,7 @@ fn has_directory(file: &Path) -> bool {
     file.parent().is_none_or(|directory| directory.as_os_str().is_empty() || directory.is_dir())
 }
 
-/// Wraps a problem that the store has found itself in a database error, so that a check needs only one error type.
+/// Turns a problem that a check or a migration has found into a sqlx error, so that those need only one error type.
 pub(super) fn misconfigured(problem: impl Display) -> Error {
     Error::Configuration(diagnosed(problem.to_string()).into())
 }

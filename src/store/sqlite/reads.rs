@@ -1,7 +1,7 @@
 //! Looks up one record, and lists records, on the store's read connections.
 //!
-//! `Store::lookup` calls [`Table::lookup`]. The two listings serve `sql::listing`, which builds pages from their rows,
-//! and which names their columns.
+//! `Store::lookup` calls [`Table::lookup`]. `sql::listing` calls the two listings, and builds pages from their rows.
+//! The positions of their columns are defined there.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::store::{
     },
 };
 
-/// Reads a record unless it has expired.
+/// Reads a record unless it has expired. The row has the same columns as the rows that a batch reads.
 pub(super) const LOOKUP: &str = "
 select 0, id, token, request_hash, attempt, status, response_body,
     case when lease_until <> {forever} then (lease_until - {now}) * 1000 end

@@ -35,7 +35,7 @@ const FOREVER: i64 = i64::MAX;
 /// One or more statements, and the values of their parameters.
 pub(super) type Query = sqlx::query::Query<'static, Sqlite, SqliteArguments>;
 
-/// The statements for one table whose text never changes, so that it is built only once.
+/// The frequent statements for one table, whose texts are built once, when the store is created.
 #[derive(Debug)]
 pub(super) struct Statements {
     /// The text for each combination of kinds of write. The index has the [bit](kind_bit) of each kind in the batch.

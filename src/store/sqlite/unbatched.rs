@@ -1,8 +1,8 @@
 //! The rare writes, each of which has a transaction of its own between two batches.
 //!
 //! They replace a run's [fencing token](../../../ARCHITECTURE.md#glossary), extend the life of an abandoned record, and
-//! erase, forget or amend a completed one. Each statement returns a row only if the record still has the caller's
-//! token. `adapter.rs` calls these methods for the `Store` and `Inspect` methods of the same names.
+//! erase, forget or amend a completed one. A write returns a row if it has taken effect, and none if the caller has
+//! lost the record. `adapter.rs` calls these methods for the `Store` and `Inspect` methods of the same names.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,7 +30,7 @@ where scope = $1 ->> 0 and idempotency_key = $1 ->> 1 and token = unhex($1 ->> 2
 commit;";
 
 impl Table {
-    /// Replaces the token that `claim` names by the claim's own token, and restarts the lease.
+    /// Replaces the token in `claim.replaces` by the claim's own token, and restarts the lease.
     pub(super) async fn replace_token(self: &Arc<Self>, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
         let (scope, key) = identity(id);
         let claim = claim_values(&scope, key, claim).to_string();
@@ -39,6 +39,8 @@ impl Table {
 }
 
 /// Changes how long an abandoned record is kept. The end of its lease stays as it is.
+///
+/// `{unsettled}` and `{purge}` are durations in milliseconds.
 const KEEP: &str = "
 update main.{table} set expires_at = lease_until + {unsettled}, purge_at = {now} + {purge}
 where scope = $1 and idempotency_key = $2 and token = $3 and status = 'STARTED' and lease_until <= {now}
@@ -48,7 +50,7 @@ commit;";
 
 impl Table {
     /// Keeps an abandoned record until `unsettled` has passed after the end of its lease.
-    pub(super) async fn keep(
+    pub(super) async fn keep_abandoned(
         self: &Arc<Self>,
         id: &RecordId,
         token: Token,
@@ -99,6 +101,8 @@ impl Table {
 }
 
 /// Gives a completed record a new token, a new response and a new retention.
+///
+/// `{retention}` is a duration in milliseconds, or null for forever.
 const AMEND: &str = "
 update main.{table} set token = x'{token}', response_status = {status}, response_body = $4, updated_at = {now},
     expires_at = {in {retention}}, purge_at = {in {retention}}

@@ -1,8 +1,8 @@
 //! Keeps the write-ahead log (WAL) from growing without a bound.
 //!
-//! SQLite restarts the WAL only when nothing is reading, which never happens if reads overlap continuously. So before
-//! each batch, the store looks at the size of the WAL, and truncates one that is too large. New writes then wait until
-//! the current reads have ended.
+//! SQLite restarts the WAL only when nothing is reading, which never happens if reads overlap continuously. So
+//! `batch.rs` calls [`Wal::truncate_if_large`] before it sends a batch. During a truncation, new writes wait until the
+//! current reads have ended, or until the truncation times out.
 
 use std::{
     fs,

@@ -10,6 +10,7 @@ use percent_encoding::percent_decode_str;
 
 use super::tls::{Demand, Demands, Tls};
 
+// The warnings about one parameter. Each follows the words "the URL's parameter" and that parameter's name.
 const UNSUPPORTED: &str = "is not supported by sqlx, and is ignored";
 
 const SCHEMA_IGNORED: &str = "is ignored; choose the schema with the store's setter `schema`";
@@ -96,7 +97,7 @@ impl Parameters {
         Ok(sorted)
     }
 
-    /// Sorts one parameter. If the parameter is not applied as written, returns the end of the warning about it.
+    /// Sorts one parameter. If the parameter is not applied as written, returns the text of a warning about it.
     fn add(&mut self, parameter: &Parameter<'_>, context: &Context<'_>) -> Result<Option<&'static str>, InvalidQuery> {
         let demand = Demand::parse(&parameter.normalized_name, &normalize(parameter.value));
         if let Some(demand) = demand.map_err(|_| InvalidQuery::UnknownSslMode)? {
@@ -119,7 +120,7 @@ impl Parameters {
         Ok(None)
     }
 
-    /// Handles a parameter that is not passed on to sqlx. Returns the end of the warning about it, if it needs one.
+    /// Handles a parameter that is not passed on to sqlx. Returns the text of a warning about it, if it needs one.
     fn add_unknown_to_sqlx(&mut self, parameter: &Parameter<'_>, context: &Context<'_>) -> Option<&'static str> {
         match parameter.normalized_name.as_str() {
             name @ ("user" | "password") if !context.has_credentials => {
@@ -181,7 +182,9 @@ impl<'a> Parameter<'a> {
         mentions_tls(&normalize(after_separator))
     }
 
-    /// Returns whether the parameter names the file of a CA's certificate. For Prisma, `sslcert` without a key does so.
+    /// Returns whether the parameter names the file of a CA's certificate.
+    ///
+    /// Prisma uses `sslcert` for that file, so the caller has to rule out a client certificate first.
     fn is_ca_certificate(&self) -> bool {
         let has_ca_name =
             matches!(self.normalized_name.as_str(), "sslrootcert" | "sslca" | "sslcert" | "serversslcert");

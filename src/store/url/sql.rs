@@ -198,7 +198,7 @@ impl UrlOptions for sqlx::postgres::PgConnectOptions {
     fn with_tls(self, level: impl FnOnce(Tls) -> Tls) -> Self {
         use sqlx::postgres::PgSslMode as Mode;
 
-        // sqlx has taken this mode from `PGSSLMODE`, unless an earlier call has set it.
+        // Even new options may have a mode other than sqlx's default, because sqlx reads `PGSSLMODE`.
         let current = match self.get_ssl_mode() {
             Mode::Disable | Mode::Allow => Tls::Off,
             Mode::Prefer => Tls::Preferred,
@@ -251,6 +251,7 @@ impl UrlOptions for sqlx::mysql::MySqlConnectOptions {
     }
 
     fn with_credential(self, name: &str, value: &str) -> Self {
+        // A JDBC URL has `password=` for an account without a password, but sqlx would log in with that empty password.
         if value.is_empty() {
             return self;
         }

@@ -1,11 +1,12 @@
 //! Chooses a TLS mode from the URL parameters of libpq, JDBC, Prisma, and Go, Node.js and Python drivers.
 //!
-//! sqlx knows only its own parameter, and would connect in plain text despite any other. So `parameters.rs` parses each
-//! parameter as a [`Demand`], and collects the results in [`Demands`], which chooses the mode. If parameters contradict
-//! each other, the strictest one wins.
+//! sqlx ignores the parameters of other drivers, so it could fall back to plain text although the URL asks for TLS.
+//! `parameters.rs` therefore parses each parameter as a [`Demand`], and collects the results in [`Demands`], which
+//! chooses the mode. If parameters contradict each other, the strictest one wins.
 //!
 //! All names and values in this file are in lower case, and have no punctuation: `verifyfull` stands for `verify-full`.
 
+// The warnings about the mode that was chosen.
 const ANY_CA: &str = "the URL asks to verify the server's CA but not its host name. sqlx also trusts every public CA, so \
     any certificate for any host passes. Set `sslmode=verify-full`";
 
@@ -15,6 +16,7 @@ const UNUSED_CA: &str =
 const UNCLEAR_SWITCH: &str = "the URL turns TLS on without a mode, so the store does not verify the server, although the \
     drivers of Java and Node.js would. Set `sslmode=verify-full`, or `sslmode=require` if you want no verification";
 
+// The warnings about one parameter. Each follows the words "the URL's parameter" and that parameter's name.
 const UNREADABLE_SETTINGS: &str =
     "has settings that sqlx cannot read, so the server's certificate is verified; name its CA with `ssl-ca`";
 
@@ -22,6 +24,10 @@ const REPLACED_BY_TLS: &str =
     "is not supported by sqlx, so TLS is required instead; add `sslmode=verify-full` to verify the server";
 
 const USUAL_NEGOTIATION: &str = "is not supported by sqlx, so TLS is required and negotiated in the usual way";
+
+/// What an unknown value of `ssl`, `useSSL` or `tls` counts as. Only the strictest mode is sure to protect as much as
+/// that value asks for.
+const UNREADABLE_VALUE: Demand = Demand::Substitute { mode: Tls::VerifyFull, problem: UNREADABLE_SETTINGS };
 
 /// The TLS modes, from the weakest to the strictest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,7 +101,7 @@ impl Demand {
         Ok(Some(demand))
     }
 
-    /// Returns the end of a warning about the parameter, if sqlx cannot do exactly what it asks for.
+    /// Returns the text of a warning, if sqlx cannot do exactly what the parameter asks for.
     pub(super) fn problem(self) -> Option<&'static str> {
         match self {
             Self::Substitute { problem, .. } => Some(problem),
@@ -163,10 +169,6 @@ fn parse_tls(value: &str) -> Demand {
     }
 }
 
-/// What an unknown value of `ssl`, `useSSL` or `tls` counts as. No mode but the strictest is sure to protect as much as
-/// that value asks for.
-const UNREADABLE_VALUE: Demand = Demand::Substitute { mode: Tls::VerifyFull, problem: UNREADABLE_SETTINGS };
-
 /// Returns the mode for a value that permits plain text, or `None` for any other value.
 fn optional_mode(value: &str) -> Option<Tls> {
     if is_off(value) || value == "allow" {
@@ -199,7 +201,9 @@ pub(super) struct Demands {
     implied: Option<Tls>,
     /// What a [`Demand::Switch`] means to the driver that the URL was written for, if that is known.
     switch_meaning: Option<Tls>,
+    /// Whether the URL has a [`Demand::Switch`], such as `ssl=true`.
     has_switch: bool,
+    /// Whether the URL has `sslmode`, in which case `switch_meaning` does not apply.
     has_sslmode: bool,
     /// Whether the certificate of a CA is configured.
     has_ca: bool,
@@ -209,7 +213,11 @@ impl Demands {
     /// Starts without any demand. `jdbc_scheme` is the scheme of a JDBC URL, which identifies the URL's driver.
     pub(super) fn new(jdbc_scheme: Option<&str>) -> Self {
         // The JDBC drivers of PostgreSQL and MariaDB verify the server by default, but MySQL's does not.
-        let switch_meaning = jdbc_scheme.map(|scheme| if scheme == "mysql" { Tls::Required } else { Tls::VerifyFull });
+        let switch_meaning = match jdbc_scheme {
+            Some("mysql") => Some(Tls::Required),
+            Some(_) => Some(Tls::VerifyFull),
+            None => None,
+        };
         Self { switch_meaning, ..Self::default() }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! Once a sqlx pool has decided to log in, it ignores the connections that become idle. At PostgreSQL's own limit, it
 //! repeats the login until its timeout. At the limit of MySQL or of a pooler, it fails at once. In both cases, a
-//! call that borrows a connection would fail although an open one is about to become free. This module waits for that.
+//! call that borrows a connection would fail although an open one is about to become free. So `Connections::borrow`
+//! acquires through this module, which also waits for the open connections.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ impl<DB: Database> Connections<DB> {
         race(self.acquire_despite_refusals(), self.acquire_when_idle()).await
     }
 
-    /// Returns whether a call gets this error only after it has waited for an open connection.
+    /// Returns whether a login with this error makes a call wait for an open connection, instead of failing at once.
     pub(crate) fn waits_after(&self, error: &Error) -> bool {
         is_connection_limit(error) && self.current_generation().has_open()
     }

@@ -94,8 +94,8 @@ impl<DB: Database> Session<DB> {
 
         if result.as_ref().is_err_and(leaves_connection_unusable) {
             if self.is_borrowed() {
-                // A ping would not find the other unusable connections, because a server that has become read-only
-                // still responds.
+                // The pool's other connections may be unusable too. Testing them is not enough, because a server that
+                // has become read-only still responds to a ping.
                 close_idle(&self.generation.application);
             }
             self.discard();

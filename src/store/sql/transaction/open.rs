@@ -96,8 +96,8 @@ impl<DB: Database, S: Sessions<DB> + ?Sized> OpenTransaction<DB, S> {
 
 /// The methods that only transactional mode needs.
 impl<DB: Database> OpenTransaction<DB> {
-    /// Begins a run's transaction. Only with `counts_writes` can [`has_written`](Self::has_written) tell later whether
-    /// the transaction has written.
+    /// Begins a run's transaction. If `counts_writes` is set, this also reads the write count, with which
+    /// [`has_written`](Self::has_written) compares later.
     pub(super) async fn begin_counting(
         database: Arc<dyn Transact<DB>>,
         counts_writes: bool,
@@ -111,7 +111,7 @@ impl<DB: Database> OpenTransaction<DB> {
         Ok(open)
     }
 
-    /// Returns whether the transaction may have written since it began.
+    /// Returns whether the transaction has written since it began. Without a count from its start, this assumes so.
     pub(super) async fn has_written(&mut self) -> Result<bool, sqlx::Error> {
         let connection = self.transaction.as_mut().expect(NOT_ENDED);
         let is_new = false;

@@ -28,7 +28,7 @@ use crate::{
     store::{RecordId, Token, TransactionMonitor, monitor::Hold},
 };
 
-/// How often a `start` that waits for a guard checks for a deadlock, in which the work waits for nothing else.
+/// How often a `start` that waits for a guard checks whether its own caller holds that guard.
 const DEADLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long `start` waits at most for a guard that is not being used.
@@ -74,7 +74,7 @@ impl<DB: Database> Shared<DB> {
         }
     }
 
-    /// Locks the slot, and waits for that until the existing guard is dropped. Fails if that will never happen.
+    /// Locks the slot. If a guard exists, this waits until it is dropped, and fails if it is idle or deadlocked.
     pub(super) async fn lock(&self) -> Result<OwnedMutexGuard<Slot<DB>>, sqlx::Error> {
         let mut known_uses = self.monitor.activity().uses;
         let mut last_used_at = Instant::now();
