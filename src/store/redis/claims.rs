@@ -1,8 +1,10 @@
-//! Caches this process's claims, so that completing them needs a cheap script or none.
+//! Caches this process's [claims](../../../ARCHITECTURE.md#glossary), so that the [writer](super::writer) can complete
+//! their records with a cheap script or none.
 //!
 //! `SET … IFEQ` replaces a record only if the record still has the expected text. A new claim determines that text, and
 //! the server has the same text until the next write. If the text differs, the server replaces nothing, and the store
-//! falls back to the script. So a stale or missing entry costs a round trip or a script, but never changes the result.
+//! falls back to the general script. So a stale or missing entry costs a round trip or a script, but never changes the
+//! result.
 
 use std::{
     collections::HashMap,
@@ -17,27 +19,31 @@ use crate::store::{Claim, Token};
 /// The number of claims at which the cache is cleared. Claims that end without a write stay cached until then.
 const MAX_CLAIMS: usize = 16_384;
 
-/// How many completions use the script after a server has rejected `IFEQ`. The next completion tries `IFEQ` again,
-/// because a failover may have led to a newer server.
+/// After a server has rejected `IFEQ`, one of this many completions tries it again, because a failover may have led to
+/// a newer server.
 const PROBE_INTERVAL: u32 = 1000;
 
-/// The claims that created a record which has not been written to since.
+/// The claims whose new record has not been written to since, and whether the server supports `IFEQ`.
 #[derive(Debug, Default)]
-pub(super) struct Claims {
+pub(super) struct ClaimCache {
     claims: Mutex<HashMap<Token, Claim>>,
-    /// How many completions use the script before one tries `IFEQ`. 0 means that the server supports it.
-    scripts: AtomicU32,
+    /// Counts the completions down to the next one that tries `IFEQ`. It stays at 0 until the server rejects `IFEQ`.
+    probe_countdown: AtomicU32,
 }
 
-impl Claims {
-    // A panic cannot leave the map in an inconsistent state.
-    fn claims(&self) -> MutexGuard<'_, HashMap<Token, Claim>> {
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// The command that completes the record of a cached claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CompleteWith {
+    /// `SET … IFEQ`, which needs Redis 8.4 or Valkey 8.1.
+    Ifeq,
+    /// The script that emulates `SET … IFEQ`.
+    Script,
+}
 
-    /// Caches a claim that created its record.
-    pub(super) fn add(&self, claim: &Claim) {
-        let mut claims = self.claims();
+impl ClaimCache {
+    /// Caches a claim that has created its record.
+    pub(super) fn insert(&self, claim: &Claim) {
+        let mut claims = self.lock_claims();
         if claims.len() >= MAX_CLAIMS {
             claims.clear();
         }
@@ -45,22 +51,39 @@ impl Claims {
     }
 
     /// Removes a claim, because its record is being written to. Returns the claim if it was cached.
-    pub(super) fn take(&self, token: Token) -> Option<Claim> {
-        self.claims().remove(&token)
+    pub(super) fn remove(&self, token: Token) -> Option<Claim> {
+        self.lock_claims().remove(&token)
     }
 
-    /// Returns whether the next completion may use `IFEQ`.
-    pub(super) fn may_use_ifeq(&self) -> bool {
-        let scripts = self.scripts.load(Relaxed);
-        if scripts > 0 {
-            self.scripts.store(if scripts == 1 { PROBE_INTERVAL } else { scripts - 1 }, Relaxed);
+    /// Chooses the command for a completion, and counts that completion towards the next try of `IFEQ`.
+    pub(super) fn next_completion(&self) -> CompleteWith {
+        match self.probe_countdown.load(Relaxed) {
+            0 => CompleteWith::Ifeq,
+            // This completion is the probe. The others keep using the script until the server has accepted it.
+            1 => {
+                self.probe_countdown.store(PROBE_INTERVAL, Relaxed);
+                CompleteWith::Ifeq
+            }
+            countdown => {
+                self.probe_countdown.store(countdown - 1, Relaxed);
+                CompleteWith::Script
+            }
         }
-        scripts <= 1
     }
 
-    /// Records whether the server supports `IFEQ`.
-    pub(super) fn set_ifeq_supported(&self, is_supported: bool) {
-        self.scripts.store(if is_supported { 0 } else { PROBE_INTERVAL }, Relaxed);
+    /// Makes all further completions use `IFEQ`.
+    pub(super) fn note_ifeq_accepted(&self) {
+        self.probe_countdown.store(0, Relaxed);
+    }
+
+    /// Makes completions use the script until the next probe.
+    pub(super) fn note_ifeq_rejected(&self) {
+        self.probe_countdown.store(PROBE_INTERVAL, Relaxed);
+    }
+
+    fn lock_claims(&self) -> MutexGuard<'_, HashMap<Token, Claim>> {
+        // A panic cannot leave the map in an inconsistent state.
+        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -70,24 +93,28 @@ mod tests {
 
     #[test]
     fn after_a_refusal_one_completion_of_a_thousand_tries_again() {
-        let claims = Claims::default();
-        assert!(claims.may_use_ifeq() && claims.may_use_ifeq());
-        claims.set_ifeq_supported(false);
+        let claims = ClaimCache::default();
+        assert_eq!(claims.next_completion(), CompleteWith::Ifeq);
+        assert_eq!(claims.next_completion(), CompleteWith::Ifeq);
+
+        claims.note_ifeq_rejected();
         for _ in 0..2 {
-            let tries = (0..PROBE_INTERVAL).filter(|_| claims.may_use_ifeq()).count();
+            let tries = (0..PROBE_INTERVAL).filter(|_| claims.next_completion() == CompleteWith::Ifeq).count();
             assert_eq!(tries, 1);
         }
-        claims.set_ifeq_supported(true);
-        assert!(claims.may_use_ifeq() && claims.may_use_ifeq());
+
+        claims.note_ifeq_accepted();
+        assert_eq!(claims.next_completion(), CompleteWith::Ifeq);
+        assert_eq!(claims.next_completion(), CompleteWith::Ifeq);
     }
 
     #[test]
     fn claims_that_end_without_a_write_do_not_pile_up() {
-        let claims = Claims::default();
+        let claims = ClaimCache::default();
         let lease = crate::store::Lease { term: Default::default(), unsettled: Default::default() };
         for _ in 0..=MAX_CLAIMS {
-            claims.add(&Claim::new(Token::random(), crate::Fingerprint::from_bytes([0; 32]), lease));
+            claims.insert(&Claim::new(Token::random(), crate::Fingerprint::from_bytes([0; 32]), lease));
         }
-        assert_eq!(claims.claims().len(), 1);
+        assert_eq!(claims.lock_claims().len(), 1);
     }
 }

@@ -1,6 +1,7 @@
-//! Reads the records that a [scan](super::scan) names.
+//! Implements [`Inspect`] for Redis, which serves the [recovery scan](../../../ARCHITECTURE.md#glossary) and operators.
 //!
-//! Each record is read with its own command, because hosted services reject a script that does not name its keys, and a
+//! For each page of a listing, a [scan](super::scan) finds the Redis keys, and this module reads their records. Each
+//! record is read with its own command, because hosted services reject a script that does not name its keys, and a
 //! cluster rejects one whose keys are in several slots.
 
 use std::time::Duration;
@@ -12,106 +13,151 @@ use redis::{Cmd, ErrorKind, RedisError, RedisResult, from_redis_value};
 
 use super::{
     RedisConnection, RedisStore,
-    adapter::{eval, store_error},
-    record::{HEAD_END, RESPONSE, STEPS, damaged, expires_in, head, id_of, lease, name},
-    scripts::SCRIPTS,
+    adapter::store_error,
+    record::{self, HEAD_END, Head, HeadState, RESPONSE_START, STEPS_START},
+    scripts::{self, ListedRecord},
 };
 use crate::store::{Cursor, Filter, Inspect, Keeping, Page, Phase, RecordId, StoreError, Summary, Token, scan::Part};
 
 /// How often a record is read without a script if it keeps changing.
-const READS: usize = 5;
+const MAX_READS: usize = 5;
+
+/// The reply of `PTTL` for a key that does not exist.
+const NO_SUCH_KEY: i64 = -2;
 
 #[async_trait]
 impl<C: RedisConnection> Inspect for RedisStore<C> {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
-        if let (Part::Key(key), Some(scope)) = (&filter.part, filter.wanted_scope()) {
-            return self.page(filter, vec![RecordId::new(scope.clone(), key.clone())]).await;
+        // A filter that names one record needs no scan.
+        if let Part::Key(key) = &filter.part
+            && let Some(scope) = filter.wanted_scope()
+        {
+            let id = RecordId::new(scope.clone(), key.clone());
+            return self.read_page(filter, &[id]).await;
         }
-        let (names, next) = self.scan(filter, after, limit).await?;
+
+        let scanned = self.scan(filter, after, limit).await?;
         // Skip the keys of other applications that have the same prefix.
-        let ids = names.iter().filter_map(|name| id_of(&self.writes.prefix, str::from_utf8(name).ok()?));
-        Ok(Page { next, ..self.page(filter, ids.collect()).await? })
+        let ids: Vec<RecordId> = scanned
+            .keys
+            .iter()
+            .filter_map(|key| str::from_utf8(key).ok())
+            .filter_map(|key| record::parse_redis_key(&self.writer.prefix, key))
+            .collect();
+
+        let mut page = self.read_page(filter, &ids).await?;
+        page.next = scanned.next;
+        Ok(page)
     }
 
     fn keep_abandoned<'a>(&'a self, id: &'a RecordId, token: Token, unsettled: Duration) -> Option<Keeping<'a>> {
-        Some(Box::pin(self.writes.keep(id, token, unsettled)))
+        let command = scripts::keep(&self.redis_key(id), token, unsettled);
+        Some(Box::pin(self.writer.write_unbatched(id, command)))
     }
 }
 
 impl<C: RedisConnection> RedisStore<C> {
-    async fn page(&self, filter: &Filter, ids: Vec<RecordId>) -> Result<Page, StoreError> {
-        let found = join_all(ids.iter().map(|id| self.find(filter, id))).await;
+    /// Reads these records concurrently, and returns a page with those that match the filter.
+    async fn read_page(&self, filter: &Filter, ids: &[RecordId]) -> Result<Page, StoreError> {
+        let results = join_all(ids.iter().map(|id| self.read_record(filter, id))).await;
+
         let mut page = Page::default();
-        for (id, found) in ids.iter().zip(found) {
-            let (head, length, expires) = match found {
-                Ok(Some(found)) => found,
-                Err(error) if !is_foreign(&error, filter) => return Err(store_error(error)),
-                Ok(None) | Err(_) => continue,
-            };
-            page.add(filter, summary(id, &head, length, expires).map(Some))?;
+        for (id, result) in ids.iter().zip(results) {
+            match result {
+                Ok(Some(listed)) => page.add(filter, summarize(id, &listed).map(Some))?,
+                Ok(None) => {}
+                Err(error) if is_foreign_key(&error, filter) => {}
+                Err(error) => return Err(store_error(error)),
+            }
         }
         Ok(page)
     }
 
-    /// Returns `None` if the record is gone, or cannot match the filter.
-    async fn find(&self, filter: &Filter, id: &RecordId) -> RedisResult<Option<Found>> {
-        let name = name(&self.writes.prefix, id);
-        // Nearly all records are completed, and some services bill each command, also within a script.
-        if filter.excludes_completed() && head(&self.head_text(&name).await?).is_ok_and(|head| head.is_completed) {
-            return Ok(None);
-        }
-        // The lease follows from the text and the TTL together, so one script reads both.
-        match self.query(&eval(&SCRIPTS.summary, &name, 0)).await {
-            Err(error) if error.code() == Some("NOPERM") && !filter.for_recovery => {
-                self.find_without_script(&name).await
+    /// Reads one record for a listing. Returns `None` if the record is gone, or cannot match the filter.
+    async fn read_record(&self, filter: &Filter, id: &RecordId) -> RedisResult<Option<ListedRecord>> {
+        let key = self.redis_key(id);
+
+        // Nearly all records are completed, and some services bill each command, also within a script. So one command
+        // rules them out, instead of the script's three.
+        if filter.excludes_completed() {
+            let head = self.read_head(&key).await?;
+            if Head::parse(&head).is_ok_and(|head| head.is_completed()) {
+                return Ok(None);
             }
-            reply => Ok(from_redis_value(reply?)?),
+        }
+
+        // The lease follows from the text and the TTL together, so one script reads both.
+        match self.query(&scripts::summary(&key)).await {
+            Ok(reply) => scripts::parse_summary(reply),
+            // The recovery scan has no use for a record that it may not write.
+            Err(error) if error.code() == Some("NOPERM") && !filter.for_recovery => {
+                self.read_without_script(&key).await
+            }
+            Err(error) => Err(error),
         }
     }
 
-    /// Serves a user who may only read the key, because a script needs write access to the keys that it names.
-    async fn find_without_script(&self, name: &str) -> RedisResult<Option<Found>> {
-        for _ in 0..READS {
-            let text = self.head_text(name).await?;
-            let length = self.query(&Cmd::strlen(name)).await.map_or(Ok(0), from_redis_value)?;
-            let expires = from_redis_value(self.query(&Cmd::pttl(name)).await?)?;
-            // The TTL belongs to a record's text only if that text has not changed meanwhile.
-            if head(&text).is_err() || self.head_text(name).await? == text {
-                return Ok((expires != -2 && !text.is_empty()).then_some((text, length, expires)));
+    /// Reads a record for a user who may only read it, because a script needs write access to the keys that it names.
+    async fn read_without_script(&self, key: &str) -> RedisResult<Option<ListedRecord>> {
+        for _ in 0..MAX_READS {
+            let head = self.read_head(key).await?;
+            let len = match self.query(&Cmd::strlen(key)).await {
+                Ok(reply) => from_redis_value(reply)?,
+                // As in the script, the length is optional, because the user may lack the privilege for `STRLEN`.
+                Err(_) => 0,
+            };
+            let ttl_millis = from_redis_value(self.query(&Cmd::pttl(key)).await?)?;
+
+            // These commands are not atomic, so the TTL belongs to a record only if its text has not changed meanwhile.
+            let is_record = Head::parse(&head).is_ok();
+            if is_record && self.read_head(key).await? != head {
+                continue;
             }
+
+            let exists = ttl_millis != NO_SUCH_KEY && !head.is_empty();
+            return Ok(exists.then_some(ListedRecord { head, len, ttl_millis }));
         }
         Err((ErrorKind::Client, "a record kept changing while it was read").into())
     }
 
-    async fn head_text(&self, name: &str) -> RedisResult<Vec<u8>> {
-        Ok(from_redis_value(self.query(&Cmd::getrange(name, 0, HEAD_END as isize)).await?)?)
+    /// Returns the text of a record up to [`HEAD_END`], which is empty if the key does not exist.
+    async fn read_head(&self, key: &str) -> RedisResult<Vec<u8>> {
+        let reply = self.query(&Cmd::getrange(key, 0, HEAD_END as isize)).await?;
+        Ok(from_redis_value(reply)?)
     }
 }
 
-/// A record's text up to the response, its length, and its expiry.
-type Found = (Vec<u8>, u64, i64);
-
-/// Returns whether a key belongs to another application, because it is not a string or this user may not access it.
-/// The records of a scope that the caller has named are never another application's.
-fn is_foreign(error: &RedisError, filter: &Filter) -> bool {
-    let is_about_key = error.detail().is_some_and(|detail| detail.contains("to access"));
-    error.code() == Some("WRONGTYPE")
-        || error.code() == Some("NOPERM") && is_about_key && filter.wanted_scope().is_none()
+/// Returns whether the error of a read shows that its Redis key belongs to another application.
+fn is_foreign_key(error: &RedisError, filter: &Filter) -> bool {
+    match error.code() {
+        // Every record is a string.
+        Some("WRONGTYPE") => true,
+        Some("NOPERM") => {
+            // If the command itself is denied, skipping the keys would make the listing look empty.
+            let is_key_denied = error.detail().is_some_and(|detail| detail.contains("to access"));
+            // The records of a scope that the caller has named are never another application's.
+            is_key_denied && filter.wanted_scope().is_none()
+        }
+        _ => false,
+    }
 }
 
-/// Summarizes a record from its text up to the response, its length, and its expiry.
-fn summary(id: &RecordId, text: &[u8], length: u64, expires: i64) -> Result<Summary, StoreError> {
-    let head = head(text)?;
-    let phase = if head.is_completed {
-        let status =
-            StatusCode::from_bytes(head.field.as_bytes()).map_err(|_| damaged("the record's status cannot be read"))?;
-        Phase::Completed { status, bytes: length.checked_sub(RESPONSE as u64) }
-    } else {
-        Phase::of(&lease(head.field, expires)?)
+/// Converts what was read of a record into its entry in a listing. Fails if the record is damaged.
+fn summarize(id: &RecordId, listed: &ListedRecord) -> Result<Summary, StoreError> {
+    let head = Head::parse(&listed.head)?;
+    let phase = match head.state {
+        HeadState::Started { unsettled } => Phase::of(&record::lease_state(unsettled, listed.ttl_millis)?),
+        HeadState::Completed { status } => {
+            let Ok(status) = StatusCode::from_bytes(status.as_bytes()) else {
+                return Err(StoreError::damaged("the record's status cannot be read"));
+            };
+            Phase::Completed { status, bytes: listed.len.checked_sub(RESPONSE_START as u64) }
+        }
     };
-    let (scope, key) = (id.scope().clone(), id.key().clone());
-    let summary = Summary::new(Some(scope), key, head.attempt, phase, expires_in(&head, expires));
-    // A line break precedes the steps.
-    let steps_len = length.checked_sub(STEPS as u64 + 1);
-    Ok(Summary { token: Some(head.token), steps_len, ..summary })
+    let expires_in = head.expires_in(listed.ttl_millis);
+
+    let mut summary = Summary::new(Some(id.scope().clone()), id.key().clone(), head.attempt, phase, expires_in);
+    summary.token = Some(head.token);
+    summary.steps_len = listed.len.checked_sub(STEPS_START as u64);
+    Ok(summary)
 }

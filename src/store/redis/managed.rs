@@ -1,10 +1,14 @@
 //! A connection that reconnects if it breaks, stops responding or reaches a demoted primary.
 //!
+//! A [`ManagedRedis`] sends each call on its current [`Link`], which is one connection of the driver. The result of a
+//! call, or the lack of one, shows whether that link has to be replaced. All calls that need a new link share one
+//! attempt to open it.
+//!
 //! This module never resends a command. A call whose connection was replaced fails as if the connection had broken, and
 //! the store decides whether to resend it.
 
 use std::{
-    fmt, io,
+    fmt, io, mem,
     pin::pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -28,7 +32,7 @@ use crate::{observe::code::STORE_CONFIGURATION, store::home::Home};
 
 /// After this time without a reply, another connection is opened. It can be short, because calls keep waiting on the
 /// old connection until the new one works.
-const SILENCE: Duration = Duration::from_millis(500);
+const SILENCE_LIMIT: Duration = Duration::from_millis(500);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -59,193 +63,328 @@ pub struct ManagedRedis {
     state: Arc<Mutex<LinkState>>,
 }
 
+/// Opens links. A [`ManagedRedis`] shares its connector with the separate connections that are made from it.
 struct Connector {
     open: Box<dyn Fn() -> BoxFuture<'static, RedisResult<ServerOrCluster>> + Send + Sync>,
+    /// Increases when the sentinels name another primary, or none. That outdates all links that were opened earlier.
     generation: Arc<AtomicU64>,
+    /// Selects the runtime that opens links, and therefore drives their sockets.
     home: Home,
     /// Whether the next rejected login is logged as a mistake in the configuration.
     logs_rejected_login: AtomicBool,
 }
 
+/// The link that calls use, and the attempt to open the next one.
 #[derive(Default)]
 struct LinkState {
-    /// Whether the other fields belong to the store thread.
-    has_moved: bool,
+    /// Whether the other fields belong to the [store thread](crate::store::home), instead of the first runtime.
+    is_on_store_thread: bool,
     current: Option<Arc<Link>>,
-    /// The connection attempt that all calls share. It runs in a task, so it continues if its callers time out.
-    connecting: Option<Connecting>,
-    next_attempt: Option<Instant>,
+    attempt: Option<ConnectAttempt>,
+    /// The earliest time at which another attempt may start.
+    next_attempt_at: Option<Instant>,
 }
 
-type Connecting = Shared<BoxFuture<'static, RedisResult<Arc<Link>>>>;
+/// An attempt to open a link, which all waiting calls share. It runs in a task, so it continues if they time out.
+type ConnectAttempt = Shared<BoxFuture<'static, RedisResult<Arc<Link>>>>;
 
-/// An open connection, and what is known about its health.
+/// An open connection of the driver, and what is known about its health.
 struct Link {
     connection: ServerOrCluster,
+    /// The connector's generation when it began to open this link.
     generation: u64,
-    replies: AtomicU64,
-    is_probed: AtomicBool,
+    /// Counts the replies of a single server, so that a waiting call can tell whether other calls still get theirs.
+    reply_count: AtomicU64,
+    /// Whether a [`PingOnDrop`] is waiting for the reply to its `PING`.
+    has_pending_ping: AtomicBool,
+}
+
+/// What a waiting call does once its connection has stopped responding and has been replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnSilence {
+    /// The call fails at once, so that its caller can resend it on the new connection.
+    Interrupt,
+    /// The call keeps waiting, because it may only be slow, for example with a large response. This is the default.
+    KeepWaiting,
+}
+
+tokio::task_local! {
+    // The store knows its connection only as a `ConnectionLike`, which has no argument for this.
+    static ON_SILENCE: OnSilence;
+}
+
+impl OnSilence {
+    /// Applies this choice to the commands that `call` sends on a [`ManagedRedis`]. Other connections ignore it.
+    pub(super) fn scope<F: Future>(self, call: F) -> impl Future<Output = F::Output> {
+        ON_SILENCE.scope(self, call)
+    }
+
+    /// Returns the choice of the call that is being polled.
+    fn current() -> Self {
+        ON_SILENCE.try_with(|choice| *choice).unwrap_or(Self::KeepWaiting)
+    }
+}
+
+impl ConnectionLike for ManagedRedis {
+    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
+        let request = move |mut driver: ServerOrCluster| async move {
+            let reply = driver.as_connection().req_packed_command(command).await?;
+            check_usable(&reply)?;
+            Ok(reply)
+        };
+        Box::pin(async move { with_timeout(COMMAND_TIMEOUT, self.send(request)).await })
+    }
+
+    fn req_packed_commands<'a>(
+        &'a mut self,
+        pipeline: &'a Pipeline,
+        offset: usize,
+        count: usize,
+    ) -> RedisFuture<'a, Vec<Value>> {
+        let request = move |mut driver: ServerOrCluster| async move {
+            let replies = driver.as_connection().req_packed_commands(pipeline, offset, count).await?;
+            for reply in &replies {
+                check_usable(reply)?;
+            }
+            Ok(replies)
+        };
+        Box::pin(self.send(request))
+    }
+
+    fn get_db(&self) -> i64 {
+        match &self.lock_state().current {
+            Some(link) => link.connection.clone().as_connection().get_db(),
+            None => 0,
+        }
+    }
 }
 
 impl ManagedRedis {
-    /// Connects with `open` on first use. Incrementing `generation` invalidates the connections that were opened
-    /// earlier.
-    pub(super) fn new<C: Into<ServerOrCluster>, F: Future<Output = RedisResult<C>> + Send + 'static>(
-        open: impl Fn() -> F + Send + Sync + 'static,
-        generation: Arc<AtomicU64>,
-    ) -> Self {
-        let open = Box::new(move || open().map(|opened| opened.map(Into::into)).boxed());
-        let connector = Connector { open, generation, home: Home::default(), logs_rejected_login: false.into() };
+    /// Creates a connection that calls `open` on first use, and whenever it needs a new link.
+    ///
+    /// Incrementing `generation` outdates the links that were opened earlier.
+    pub(super) fn new<C, F>(open: impl Fn() -> F + Send + Sync + 'static, generation: Arc<AtomicU64>) -> Self
+    where
+        C: Into<ServerOrCluster>,
+        F: Future<Output = RedisResult<C>> + Send + 'static,
+    {
+        let connector = Connector {
+            open: Box::new(move || open().map(|opened| opened.map(Into::into)).boxed()),
+            generation,
+            home: Home::default(),
+            logs_rejected_login: AtomicBool::new(false),
+        };
         Self { connector: Arc::new(connector), state: Arc::default() }
     }
 
-    /// Connects to one server on first use.
-    pub(super) fn server(address: ConnectionInfo) -> Self {
+    /// Creates a connection to one server, which is opened on first use.
+    pub(super) fn for_server(address: ConnectionInfo) -> Self {
         Self::new(move || open_server(address.clone()), Arc::default())
     }
 
-    /// Logs the first login that the server rejects. This is for a store whose constructor cannot return that error.
-    pub(super) fn log_rejected_login(&self) {
-        self.connector.logs_rejected_login.store(true, SeqCst);
+    /// Returns a connection to the same server or cluster that opens its own links.
+    pub(super) fn separate_connection(&self) -> Self {
+        Self { connector: Arc::clone(&self.connector), state: Arc::default() }
     }
 
-    /// Returns a separate connection to the same server or cluster.
-    pub(super) fn separate(&self) -> Self {
-        Self { connector: Arc::clone(&self.connector), state: Arc::default() }
+    /// Makes the connection log the first rejected login, for a store whose constructor cannot return that error.
+    pub(super) fn enable_login_warning(&self) {
+        self.connector.logs_rejected_login.store(true, SeqCst);
     }
 
     /// Connects if necessary, and returns whether the connection leads to a cluster.
     pub(super) async fn is_cluster(&self) -> RedisResult<bool> {
-        Ok(matches!(self.link().await?.connection, ServerOrCluster::Cluster(_)))
+        let link = self.get_or_open_link().await?;
+        Ok(link.is_cluster())
     }
 
     /// Sends a command to these nodes of a cluster, or to the only server.
     pub(super) async fn route(&self, command: Cmd, nodes: RoutingInfo) -> RedisResult<Value> {
-        let reply = self.send(|connection| async move {
-            match connection {
+        let reply = self.send(|driver| async move {
+            match driver {
                 ServerOrCluster::Server(mut server) => server.req_packed_command(&command).await,
                 ServerOrCluster::Cluster(mut cluster) => cluster.route_command(command, nodes).await,
             }
         });
-        within(COMMAND_TIMEOUT, reply).await
+        with_timeout(COMMAND_TIMEOUT, reply).await
     }
 
-    /// Sends a request on the current connection, and updates the connection's health from the result.
+    /// Runs `request` on the current link, and updates the link's health from the result.
     async fn send<T, F>(&self, request: impl FnOnce(ServerOrCluster) -> F) -> RedisResult<T>
     where
         F: Future<Output = RedisResult<T>>,
     {
-        let link = self.link().await?;
-        let mut unanswered = Unanswered(Some((self, &link)));
-        let replaced = self.replace_if_silent(&link).map(|()| Err(aborted("the connection stopped responding")));
-        let (reply, _) = select(pin!(request(link.connection.clone())), pin!(replaced)).await.factor_first();
-        unanswered.0 = None;
-        let is_server = matches!(link.connection, ServerOrCluster::Server(_));
-        match &reply {
-            _ if !self.is_up_to_date(&link) => return Err(aborted("the primary is being replaced")),
-            // In a cluster, the reply of one node says nothing about the others.
-            Ok(_) if is_server => _ = link.replies.fetch_add(1, SeqCst),
-            Err(_) if is_server => drop(self.state().current.take_if(|current| Arc::ptr_eq(current, &link))),
-            // The other nodes stay in use in the meantime.
-            Err(error) if error.is_io_error() || error.is_unrecoverable_error() => drop(self.replace(&link)),
-            _ => {}
+        let link = self.get_or_open_link().await?;
+
+        let ping_on_drop = PingOnDrop { managed: self, link: &link };
+        let interruption = self.watch_for_silence(&link).map(Err);
+        let (result, _) = select(pin!(request(link.connection.clone())), pin!(interruption)).await.factor_first();
+        ping_on_drop.disarm();
+
+        // An old primary may still acknowledge a write, which the failover then discards.
+        if !self.is_up_to_date(&link) {
+            return Err(aborted("the primary is being replaced"));
         }
-        reply
+        match &result {
+            Ok(_) => link.note_reply(),
+            Err(error) => self.handle_failed_call(&link, error),
+        }
+        result
     }
 
-    async fn link(&self) -> RedisResult<Arc<Link>> {
+    /// Returns the current link, or waits for a new one if there is none or it is outdated.
+    async fn get_or_open_link(&self) -> RedisResult<Arc<Link>> {
         loop {
-            let connecting = {
-                let mut state = self.state();
-                if !state.has_moved && self.connector.home.enter() {
-                    *state = LinkState { has_moved: true, ..LinkState::default() };
+            let attempt = {
+                let mut state = self.lock_state();
+                // A socket is driven by the runtime that opened it, which may be blocked once a second one calls.
+                if !state.is_on_store_thread && self.connector.home.enter() {
+                    *state = LinkState { is_on_store_thread: true, ..LinkState::default() };
                 }
-                match &state.current {
-                    Some(link) if self.is_up_to_date(link) => return Ok(Arc::clone(link)),
-                    _ => self.connect(&mut state),
+                if let Some(link) = &state.current
+                    && self.is_up_to_date(link)
+                {
+                    return Ok(Arc::clone(link));
                 }
+                self.start_or_join_attempt(&mut state)
             };
-            let link = connecting.await?;
+
+            // The primary may change again while the link is being opened.
+            let link = attempt.await?;
             if self.is_up_to_date(&link) {
                 return Ok(link);
             }
         }
     }
 
+    /// Returns whether the primary has stayed the same since `link` was opened.
     fn is_up_to_date(&self, link: &Link) -> bool {
         link.generation == self.connector.generation.load(SeqCst)
     }
 
-    /// Replaces `link` once it stops responding. Returns only after that, and only if the call is [`interruptible`].
-    async fn replace_if_silent(&self, link: &Arc<Link>) {
-        let may_interrupt = MAY_INTERRUPT.try_with(|may| *may).unwrap_or(false);
+    /// Runs beside a call, and replaces the call's link once that stops responding.
+    ///
+    /// With [`OnSilence::Interrupt`], this then returns the error for the call. Otherwise it never returns.
+    async fn watch_for_silence(&self, link: &Arc<Link>) -> RedisError {
+        let on_silence = OnSilence::current();
         loop {
-            let replies = link.replies.load(SeqCst);
-            let is_silent = || link.replies.load(SeqCst) == replies;
-            sleep(SILENCE).await;
-            if !is_silent() {
+            let earlier_replies = link.reply_count();
+            sleep(SILENCE_LIMIT).await;
+            if link.reply_count() != earlier_replies {
                 continue;
             }
-            let is_replaced = match self.replace(link) {
-                Some(connecting) => connecting.await.is_ok(),
+
+            let is_replaced = match self.start_replacing(link) {
+                Some(attempt) => attempt.await.is_ok(),
+                // Another call has already replaced the link.
                 None => true,
             };
-            if is_replaced && is_silent() && may_interrupt {
-                return;
+            let is_still_silent = link.reply_count() == earlier_replies;
+            if is_replaced && is_still_silent && on_silence == OnSilence::Interrupt {
+                return aborted("the connection stopped responding");
             }
         }
     }
 
-    /// Starts to open a replacement for `link`, unless it has already been replaced.
-    fn replace(&self, link: &Arc<Link>) -> Option<Connecting> {
-        let mut state = self.state();
-        state.current.as_ref().is_none_or(|current| Arc::ptr_eq(current, link)).then(|| self.connect(&mut state))
+    /// Stops using a link, or starts to replace it, after a call on it has failed with `error`.
+    fn handle_failed_call(&self, link: &Arc<Link>, error: &RedisError) {
+        if link.is_cluster() {
+            // The link stays in use until its replacement is open, because the other nodes may still work.
+            if error.is_io_error() || error.is_unrecoverable_error() {
+                self.start_replacing(link);
+            }
+            return;
+        }
+
+        // An ordinary error of the server arrives as a reply, so this error concerns the connection.
+        let mut state = self.lock_state();
+        if state.current.as_ref().is_some_and(|current| Arc::ptr_eq(current, link)) {
+            state.current = None;
+        }
     }
 
-    /// Starts a connection attempt, or joins the one that is in progress.
-    fn connect(&self, state: &mut LinkState) -> Connecting {
-        // A task that panicked or lost its runtime could not remove itself.
-        if let Some(connecting) = state.connecting.as_ref().filter(|connecting| connecting.peek().is_none()) {
-            return connecting.clone();
+    /// Returns the attempt to open a replacement for `link`, or `None` if it has already been replaced.
+    fn start_replacing(&self, link: &Arc<Link>) -> Option<ConnectAttempt> {
+        let mut state = self.lock_state();
+        let is_replaced = state.current.as_ref().is_some_and(|current| !Arc::ptr_eq(current, link));
+        if is_replaced {
+            return None;
         }
-        let start = state.next_attempt.map_or_else(Instant::now, |next| next.max(Instant::now()));
-        state.next_attempt = Some(start + RECONNECT_INTERVAL);
+        Some(self.start_or_join_attempt(&mut state))
+    }
+
+    /// Returns the attempt to open a link that is in progress, or else starts one.
+    fn start_or_join_attempt(&self, state: &mut LinkState) -> ConnectAttempt {
+        // An attempt that has ended is still in the state if its task panicked or lost its runtime.
+        if let Some(attempt) = &state.attempt
+            && attempt.peek().is_none()
+        {
+            return attempt.clone();
+        }
+
+        let now = Instant::now();
+        let start_at = state.next_attempt_at.map_or(now, |earliest| earliest.max(now));
+        state.next_attempt_at = Some(start_at + RECONNECT_INTERVAL);
+
         let managed = self.clone();
-        let has_moved = state.has_moved;
+        let was_on_store_thread = state.is_on_store_thread;
         let task = self.connector.home.spawn(async move {
-            sleep_until(start).await;
-            let opened = within(CONNECT_TIMEOUT, managed.connector.open()).await;
-            let opened = opened.inspect_err(|error| managed.connector.note_failure(error));
-            let mut state = managed.state();
-            if state.has_moved != has_moved {
-                return opened;
+            sleep_until(start_at).await;
+            let result = with_timeout(CONNECT_TIMEOUT, managed.connector.open_link()).await;
+            if let Err(error) = &result {
+                managed.connector.log_if_login_rejected(error);
             }
-            state.connecting = None;
-            opened.inspect(|link| state.current = Some(Arc::clone(link)))
+
+            // If the store has moved to its thread meanwhile, the state is no longer that of this attempt.
+            let mut state = managed.lock_state();
+            if state.is_on_store_thread == was_on_store_thread {
+                state.attempt = None;
+                if let Ok(link) = &result {
+                    state.current = Some(Arc::clone(link));
+                }
+            }
+            result
         });
-        let connecting = task.map(|ended| ended.unwrap_or_else(|_| Err(aborted("connecting was interrupted"))));
-        state.connecting.insert(connecting.boxed().shared()).clone()
+
+        let result = task.map(|joined| joined.unwrap_or_else(|_| Err(aborted("connecting was interrupted"))));
+        let attempt = result.boxed().shared();
+        state.attempt = Some(attempt.clone());
+        attempt
     }
 
-    // A panic cannot leave the state inconsistent.
-    fn state(&self) -> MutexGuard<'_, LinkState> {
+    fn lock_state(&self) -> MutexGuard<'_, LinkState> {
+        // A panic cannot leave the state inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
+impl fmt::Debug for ManagedRedis {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ManagedRedis").finish_non_exhaustive()
+    }
+}
+
 impl Connector {
-    async fn open(&self) -> RedisResult<Arc<Link>> {
+    /// Opens a link, and makes sure that a single server replies on it.
+    async fn open_link(&self) -> RedisResult<Arc<Link>> {
+        // Read first, so that a failover during the following awaits outdates the link.
         let generation = self.generation.load(SeqCst);
+
         let mut connection = (self.open)().await?;
         if let ServerOrCluster::Server(server) = &mut connection {
             // A pool may return a dead connection. A user without the `PING` privilege still gets a reply.
-            check_usable(&server.req_packed_command(&redis::cmd("PING")).await?)?;
+            let reply = server.req_packed_command(&redis::cmd("PING")).await?;
+            check_usable(&reply)?;
             server.set_response_timeout(Duration::MAX);
         }
-        Ok(Arc::new(Link { connection, generation, replies: 0.into(), is_probed: false.into() }))
+
+        let link =
+            Link { connection, generation, reply_count: AtomicU64::new(0), has_pending_ping: AtomicBool::new(false) };
+        Ok(Arc::new(link))
     }
 
-    fn note_failure(&self, error: &RedisError) {
+    /// Logs a warning if `error` is the first rejected login since [`ManagedRedis::enable_login_warning`].
+    fn log_if_login_rejected(&self, error: &RedisError) {
         let is_rejected =
             error.kind() == ErrorKind::AuthenticationFailed || matches!(error.code(), Some("NOAUTH" | "WRONGPASS"));
         if is_rejected && self.logs_rejected_login.swap(false, SeqCst) {
@@ -259,71 +398,63 @@ impl Connector {
     }
 }
 
-/// Sends a `PING` in place of a call that was dropped. Otherwise callers with a short timeout would never wait long
-/// enough to detect an unresponsive connection.
-struct Unanswered<'a>(Option<(&'a ManagedRedis, &'a Arc<Link>)>);
+impl Link {
+    fn is_cluster(&self) -> bool {
+        matches!(self.connection, ServerOrCluster::Cluster(_))
+    }
 
-impl Drop for Unanswered<'_> {
-    fn drop(&mut self) {
-        if let Some((managed, link)) = self.0
-            && Handle::try_current().is_ok()
-            && !link.is_probed.swap(true, SeqCst)
-        {
-            let home = &managed.connector.home;
-            let mut managed = managed.clone();
-            let link = Arc::clone(link);
-            home.spawn(async move {
-                let _ = interruptible(true, managed.req_packed_command(&redis::cmd("PING"))).await;
-                link.is_probed.store(false, SeqCst);
-            });
+    fn reply_count(&self) -> u64 {
+        self.reply_count.load(SeqCst)
+    }
+
+    /// Counts a reply as a sign of life, except in a cluster, where one node's reply says nothing about the others.
+    fn note_reply(&self) {
+        if !self.is_cluster() {
+            self.reply_count.fetch_add(1, SeqCst);
         }
     }
 }
 
-impl ConnectionLike for ManagedRedis {
-    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
-        let request = move |mut connection: ServerOrCluster| async move {
-            let reply = connection.driver().req_packed_command(command).await?;
-            check_usable(&reply).map(|()| reply)
-        };
-        Box::pin(async move { within(COMMAND_TIMEOUT, self.send(request)).await })
-    }
+/// Sends a `PING` in place of a call that is dropped before its reply arrives.
+///
+/// Otherwise callers with a short timeout would never wait long enough to detect an unresponsive connection.
+struct PingOnDrop<'a> {
+    managed: &'a ManagedRedis,
+    link: &'a Arc<Link>,
+}
 
-    fn req_packed_commands<'a>(
-        &'a mut self,
-        pipeline: &'a Pipeline,
-        offset: usize,
-        count: usize,
-    ) -> RedisFuture<'a, Vec<Value>> {
-        Box::pin(self.send(move |mut connection| async move {
-            let replies = connection.driver().req_packed_commands(pipeline, offset, count).await?;
-            replies.iter().try_for_each(check_usable).map(|()| replies)
-        }))
-    }
-
-    fn get_db(&self) -> i64 {
-        self.state().current.as_ref().map_or(0, |link| link.connection.clone().driver().get_db())
+impl PingOnDrop<'_> {
+    /// Discards the guard without sending a `PING`.
+    fn disarm(self) {
+        mem::forget(self);
     }
 }
 
-impl fmt::Debug for ManagedRedis {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ManagedRedis").finish_non_exhaustive()
+impl Drop for PingOnDrop<'_> {
+    fn drop(&mut self) {
+        // Spawning would panic outside of a runtime.
+        if Handle::try_current().is_err() {
+            return;
+        }
+        // One `PING` is enough for all dropped calls of a link.
+        let was_pending = self.link.has_pending_ping.swap(true, SeqCst);
+        if was_pending {
+            return;
+        }
+
+        let mut managed = self.managed.clone();
+        let link = Arc::clone(self.link);
+        self.managed.connector.home.spawn(async move {
+            let ping = redis::cmd("PING");
+            let _ = OnSilence::Interrupt.scope(managed.req_packed_command(&ping)).await;
+            link.has_pending_ping.store(false, SeqCst);
+        });
     }
-}
-
-tokio::task_local! {
-    // The store knows its connection only as a `ConnectionLike`, which has no argument for this.
-    static MAY_INTERRUPT: bool;
-}
-
-/// Lets a call fail as soon as its unresponsive connection has been replaced. This is for calls that will be resent.
-/// Other calls keep waiting, because they may only be slow, for example with a large response.
-pub(super) fn interruptible<F: Future>(may_interrupt: bool, call: F) -> impl Future<Output = F::Output> {
-    MAY_INTERRUPT.scope(may_interrupt, call)
 }
 
 /// Fails if a reply shows that the connection must be replaced.
+///
+/// `READONLY` is reported as a lost connection, so that the store resends the call on a new one.
 fn check_usable(reply: &Value) -> RedisResult<()> {
     match reply {
         Value::ServerError(error) if error.code() == "READONLY" => Err(aborted("the server is a read only replica")),
@@ -337,15 +468,19 @@ pub(super) fn is_from_replica(error: &RedisError) -> bool {
     error.code() == Some("READONLY") || error.to_string().contains("read only replica")
 }
 
+/// Waits for `reply`, and fails with an I/O error of the kind `TimedOut` after `limit`.
 // An `async fn` would hold `reply` twice, which makes each command allocate and copy twice as much.
-pub(super) fn within<T>(
+pub(super) fn with_timeout<T>(
     limit: Duration,
     reply: impl Future<Output = RedisResult<T>>,
 ) -> impl Future<Output = RedisResult<T>> {
-    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "Redis did not reply in time");
-    timeout(limit, reply).map(move |reply| reply.map_err(timed_out)?)
+    timeout(limit, reply).map(|result| match result {
+        Ok(reply) => reply,
+        Err(_elapsed) => Err(io::Error::new(io::ErrorKind::TimedOut, "Redis did not reply in time").into()),
+    })
 }
 
+/// Returns an error that the store treats as a broken connection.
 fn aborted(reason: &'static str) -> RedisError {
     io::Error::new(io::ErrorKind::ConnectionAborted, reason).into()
 }

@@ -1,42 +1,31 @@
-//! The Lua scripts that read and write records.
+//! The Lua scripts that read and write records, each followed by the function that builds its command.
 //!
-//! Each script is one atomic operation on one key. The claim of a new key needs no script, because `SET … NX GET` is
-//! already atomic.
+//! Each script is one atomic operation on the record in `KEYS[1]`, whose format [`record`] describes. A write compares
+//! the start of the record with its first argument, and so checks the state and the
+//! [fencing token](../../../ARCHITECTURE.md#glossary) at once. Upper-case words such as `OWNER` and `STEPS` are
+//! placeholders, which [`expand`] lists and replaces.
+//!
+//! Scripts that rewrite a record have the flag `allow-oom`, because after a successful claim, no later write may fail
+//! for lack of memory. `SET` rejects a TTL of 0, so the scripts delete the record in that case.
 
-use std::sync::LazyLock;
+use std::{sync::OnceLock, time::Duration};
 
-use super::record::{COMPLETED, HEAD_END, OWNER, STARTED, STEPS, TOKEN};
-use crate::response::version;
+use redis::{Cmd, RedisResult, Value, from_redis_value};
 
-pub(super) static SCRIPTS: LazyLock<Scripts> = LazyLock::new(Scripts::new);
+use super::record::{self, COMPLETED, HEAD_END, OWNER_LEN, STARTED, STARTED_LEN, STEPS_START, TOKEN_LEN};
+use crate::{
+    response::{StoredResponse, version},
+    store::{Claim, Fenced, Lease, StoreError, Token},
+};
 
-/// A script, and the hash by which a server finds it.
-#[derive(Debug)]
-pub(super) struct Script {
-    pub(super) text: String,
-    pub(super) hash: String,
-}
-
-#[derive(Debug)]
-pub(super) struct Scripts {
-    pub(super) claim: Script,
-    pub(super) lookup: Script,
-    pub(super) renew: Script,
-    pub(super) complete: Script,
-    pub(super) release: Script,
-    pub(super) erase: Script,
-    pub(super) forget: Script,
-    pub(super) amend: Script,
-    pub(super) keep: Script,
-    pub(super) summary: Script,
-}
-
-/// Claims a record. Arguments: the started record of a first attempt, its TTL, and the token that the claim replaces,
-/// which may be empty.
+/// Claims a record that does not exist, or takes over an abandoned record that has the token to replace.
 ///
-/// Returns the attempt number if the claim is acquired. Otherwise returns the completed record, or the started record
-/// and its TTL.
-const CLAIM: &str = r"
+/// A takeover increments the attempt number, which is the last ten digits of the owner, and keeps the steps.
+///
+/// Replies with the attempt number if the claim is acquired. Otherwise replies with the text of a completed record, or
+/// with the text of a started record and its TTL. [`record::parse`] reads both forms.
+static CLAIM: Script = Script::new(
+    r"
 local key = KEYS[1]
 local record = redis.call('GET', key)
 local new = ARGV[1]
@@ -62,20 +51,41 @@ else
     redis.call('SET', key, new, 'PX', ARGV[2])
 end
 return attempt
-";
+",
+);
 
-/// Reads a record. The reply has the same form as that of a claim that is not acquired.
-const LOOKUP: &str = r"
+pub(super) fn claim(key: &str, claim: &Claim, sent_as: SentAs) -> Cmd {
+    let replaced_token = match claim.replaces {
+        Some(token) => token.as_uuid().hyphenated().to_string(),
+        // No record has an empty token, so the claim takes over nothing.
+        None => String::new(),
+    };
+
+    let mut command = CLAIM.command(key, sent_as, 0);
+    command.arg(record::started_text(claim)); // ARGV[1]
+    command.arg(record::ttl_millis(claim.lease)); // ARGV[2]
+    command.arg(replaced_token); // ARGV[3]
+    command
+}
+
+/// Reads a record. Replies with nil if there is none, and otherwise with a form that [`record::parse`] reads.
+static LOOKUP: Script = Script::new(
+    r"
 local record = redis.call('GET', KEYS[1])
 if not record or string.sub(record, 1, #STARTED) ~= STARTED then return record end
 return {record, redis.call('PTTL', KEYS[1])}
-";
+",
+);
 
-/// Renews a lease. Arguments: the start of the record up to its token, the unsettled time, the TTL, and the new steps,
-/// which may be empty. Steps never replace newer ones.
+pub(super) fn lookup(key: &str) -> Cmd {
+    LOOKUP.command(key, SentAs::Text, 0)
+}
+
+/// Renews the lease of a started record, and replaces its steps. [`parse_fenced`] reads the reply.
 ///
-/// The script has `allow-oom`, because after a successful claim, no later write may fail for lack of memory.
-const RENEW: &str = r"#!lua flags=allow-oom
+/// The stored steps stay if they have a higher [`version`], so that a write that arrives late erases nothing.
+static RENEW: Script = Script::new(
+    r"#!lua flags=allow-oom
 local key = KEYS[1]
 local head = redis.call('GETRANGE', key, '0', 'STARTED_END')
 if string.sub(head, 1, #ARGV[1]) ~= ARGV[1] then return 0 end
@@ -92,14 +102,32 @@ else
     redis.call('SET', key, head .. ' ' .. ARGV[2] .. steps, 'PX', ARGV[3])
 end
 return 1
-";
+",
+);
 
-/// Completes a record. Arguments: the start of the started record up to its token, the end of the completed record from
-/// its status on, and the TTL.
+pub(super) fn renew(key: &str, token: Token, lease: Lease, steps: Option<&StoredResponse>, sent_as: SentAs) -> Cmd {
+    let new_steps = match steps {
+        Some(steps) => record::started_tail(steps),
+        // An empty argument leaves the stored steps as they are.
+        None => Vec::new(),
+    };
+
+    let mut command = RENEW.command(key, sent_as, new_steps.len());
+    command.arg(record::started_prefix(token)); // ARGV[1]
+    command.arg(record::unsettled_field(lease.unsettled)); // ARGV[2]
+    command.arg(record::ttl_millis(lease)); // ARGV[3]
+    command.arg(new_steps); // ARGV[4]
+    command
+}
+
+/// Completes a started record, in one of two ways that the length of `ARGV[1]` selects.
 ///
-/// If the first two arguments are whole records instead, the script emulates `SET … IFEQ` for servers that lack it.
-/// That takes a fifth less time, because the response is not copied.
-const COMPLETE: &str = r"#!lua flags=allow-oom
+/// * [`complete_if_equal`] passes whole records, and the script emulates `SET … IFEQ` for servers that lack it. That
+///   takes a fifth less time, because Lua does not copy the response. The reply is 1, or nil if the record differs.
+/// * [`complete`] passes only the token and the response, and [`parse_fenced`] reads the reply. A record that this
+///   token has already completed counts as a success, because the reply to an earlier try may have been lost.
+static COMPLETE: Script = Script::new(
+    r"#!lua flags=allow-oom
 local key = KEYS[1]
 if #ARGV[1] == STEPS then
     if redis.call('GET', key) ~= ARGV[1] then return false end
@@ -118,35 +146,86 @@ else
     redis.call('SET', key, COMPLETED .. string.sub(head, #STARTED + 1, #STARTED + OWNER) .. ARGV[2], 'PX', ARGV[3])
 end
 return 1
-";
+",
+);
 
-/// Releases a record. Argument: the start of the record up to its token.
-const RELEASE: &str = r"
+/// Returns the command that completes a record only if its whole text is still `started_text`.
+pub(super) fn complete_if_equal(
+    key: &str,
+    started_text: &str,
+    response: &StoredResponse,
+    ttl_millis: u64,
+    sent_as: SentAs,
+) -> Cmd {
+    let mut command = COMPLETE.command(key, sent_as, response.as_encoded().len());
+    command.arg(started_text); // ARGV[1]
+    command.arg(record::completed_text(started_text, response)); // ARGV[2]
+    command.arg(ttl_millis); // ARGV[3]
+    command
+}
+
+/// Returns the command that completes a record if it has this fencing token.
+pub(super) fn complete(key: &str, token: Token, response: &StoredResponse, ttl_millis: u64, sent_as: SentAs) -> Cmd {
+    let mut command = COMPLETE.command(key, sent_as, response.as_encoded().len());
+    command.arg(record::started_prefix(token)); // ARGV[1]
+    command.arg(record::completed_tail(response)); // ARGV[2]
+    command.arg(ttl_millis); // ARGV[3]
+    command
+}
+
+/// Deletes a started record. [`parse_fenced`] reads the reply.
+static RELEASE: Script = Script::new(
+    r"
 local head = redis.call('GETRANGE', KEYS[1], '0', 'TOKEN_END')
 if head ~= ARGV[1] then return 0 end
 redis.call('DEL', KEYS[1])
 return 1
-";
+",
+);
 
-/// Erases a response. Arguments: the start of the completed record up to its token, and its new end from the status on.
-const ERASE: &str = r"#!lua flags=allow-oom
+pub(super) fn release(key: &str, token: Token) -> Cmd {
+    // A release is never resent, so it cannot rely on the server's script cache.
+    let mut command = RELEASE.command(key, SentAs::Text, 0);
+    command.arg(record::started_prefix(token)); // ARGV[1]
+    command
+}
+
+/// Replaces the response of a completed record, and keeps its token and its TTL. [`parse_fenced`] reads the reply.
+static ERASE: Script = Script::new(
+    r"#!lua flags=allow-oom
 local head = redis.call('GETRANGE', KEYS[1], '0', 'COMPLETED_END')
 if string.sub(head, 1, #ARGV[1]) ~= ARGV[1] then return 0 end
 redis.call('SET', KEYS[1], head .. ARGV[2], 'KEEPTTL')
 return 1
-";
+",
+);
 
-/// Removes a completed record. Argument: the start of the record up to its token.
-const FORGET: &str = r"
+pub(super) fn erase(key: &str, token: Token, replacement: &StoredResponse) -> Cmd {
+    let mut command = ERASE.command(key, SentAs::Text, replacement.as_encoded().len());
+    command.arg(record::completed_prefix(token)); // ARGV[1]
+    command.arg(record::completed_tail(replacement)); // ARGV[2]
+    command
+}
+
+/// Deletes a completed record. [`parse_fenced`] reads the reply.
+static FORGET: Script = Script::new(
+    r"
 local head = redis.call('GETRANGE', KEYS[1], '0', 'COMPLETED_END')
 if string.sub(head, 1, #ARGV[1]) ~= ARGV[1] then return 0 end
 redis.call('DEL', KEYS[1])
 return 1
-";
+",
+);
 
-/// Replaces a response. Arguments: the start of the completed record up to its token, the same with the new token, its
-/// new end from the status on, and the TTL.
-const AMEND: &str = r"#!lua flags=allow-oom
+pub(super) fn forget(key: &str, token: Token) -> Cmd {
+    let mut command = FORGET.command(key, SentAs::Text, 0);
+    command.arg(record::completed_prefix(token)); // ARGV[1]
+    command
+}
+
+/// Replaces the token, the response and the TTL of a completed record. [`parse_fenced`] reads the reply.
+static AMEND: Script = Script::new(
+    r"#!lua flags=allow-oom
 local head = redis.call('GETRANGE', KEYS[1], '0', 'COMPLETED_END')
 if string.sub(head, 1, #ARGV[1]) ~= ARGV[1] then return 0 end
 if ARGV[4] == '0' then
@@ -155,11 +234,23 @@ else
     redis.call('SET', KEYS[1], ARGV[2] .. string.sub(head, #ARGV[1] + 1) .. ARGV[3], 'PX', ARGV[4])
 end
 return 1
-";
+",
+);
 
-/// Changes how long an abandoned record is kept. Arguments: the start of the record up to its token, and its new
-/// unsettled time. The TTL changes by the same amount, so the end of the lease does not move.
-const KEEP: &str = r"#!lua flags=allow-oom
+pub(super) fn amend(key: &str, token: Token, new_token: Token, response: &StoredResponse, retention: Duration) -> Cmd {
+    let mut command = AMEND.command(key, SentAs::Text, response.as_encoded().len());
+    command.arg(record::completed_prefix(token)); // ARGV[1]
+    command.arg(record::completed_prefix(new_token)); // ARGV[2]
+    command.arg(record::completed_tail(response)); // ARGV[3]
+    command.arg(record::millis(retention)); // ARGV[4]
+    command
+}
+
+/// Changes how long an abandoned record is kept after its lease. [`parse_fenced`] reads the reply.
+///
+/// The TTL changes by the same amount, so the end of the lease does not move.
+static KEEP: Script = Script::new(
+    r"#!lua flags=allow-oom
 local record = redis.call('GET', KEYS[1])
 if not record or string.sub(record, 1, #ARGV[1]) ~= ARGV[1] then return 0 end
 local expires = redis.call('PTTL', KEYS[1])
@@ -168,14 +259,32 @@ if expires < 0 or since < 0 then return 0 end
 local new = string.sub(record, 1, #STARTED + OWNER + 1) .. ARGV[2] .. string.sub(record, STEPS + 1)
 redis.call('SET', KEYS[1], new, 'PX', string.format('%.0f', tonumber(ARGV[2]) - since))
 return 1
-";
+",
+);
 
-/// Reads a record for a listing. Returns its text up to the response, its length and its TTL, or nil if it is gone. The
-/// length is 0 for a user who lacks the privilege to read it.
+pub(super) fn keep(key: &str, token: Token, unsettled: Duration) -> Cmd {
+    let mut command = KEEP.command(key, SentAs::Text, 0);
+    command.arg(record::started_prefix(token)); // ARGV[1]
+    command.arg(record::unsettled_field(unsettled)); // ARGV[2]
+    command
+}
+
+/// Reads the reply of a script that writes only if the record has the caller's fencing token.
+pub(super) fn parse_fenced(reply: &Value) -> Result<Fenced, StoreError> {
+    match reply {
+        Value::Int(0) => Ok(Fenced::Lost),
+        Value::Int(1) => Ok(Fenced::Applied),
+        // The error omits the reply, because it may contain a stored response.
+        _ => Err(StoreError::unavailable("Redis replied with something other than 0 or 1")),
+    }
+}
+
+/// Reads a record for a listing. Replies with the fields of a [`ListedRecord`], or with nil if the record is gone.
 ///
 /// A key of another type counts as gone. If the text cannot be read for any other reason, the script fails with
 /// `NOPERM`. The listing then reads the record without a script, and so gets the server's own error.
-const SUMMARY: &str = r"
+static SUMMARY: Script = Script::new(
+    r"
 local expires = redis.call('PTTL', KEYS[1])
 if expires == -2 then return false end
 local head = redis.pcall('GETRANGE', KEYS[1], '0', 'HEAD_END')
@@ -184,53 +293,125 @@ if type(head) ~= 'string' then
     return redis.error_reply('NOPERM the script cannot read the record')
 end
 return {head, tonumber(redis.pcall('STRLEN', KEYS[1])) or 0, expires}
-";
+",
+);
+
+pub(super) fn summary(key: &str) -> Cmd {
+    SUMMARY.command(key, SentAs::Text, 0)
+}
+
+/// What a listing reads of a record.
+pub(super) struct ListedRecord {
+    /// The record's text up to [`HEAD_END`].
+    pub(super) head: Vec<u8>,
+    /// The length of the whole record, or 0 if the Redis user lacks the privilege to read it.
+    pub(super) len: u64,
+    /// The server's reply to `PTTL`.
+    pub(super) ttl_millis: i64,
+}
+
+/// Reads the reply to [`summary`]. Returns `None` if the record is gone.
+pub(super) fn parse_summary(reply: Value) -> RedisResult<Option<ListedRecord>> {
+    let fields: Option<(Vec<u8>, u64, i64)> = from_redis_value(reply)?;
+    Ok(fields.map(|(head, len, ttl_millis)| ListedRecord { head, len, ttl_millis }))
+}
+
+/// How a command tells the server which script to run.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum SentAs {
+    /// `EVALSHA`, which is short, but fails if the server has not cached the script.
+    Hash,
+    /// `EVAL`, which always works, and caches the script.
+    Text,
+}
+
+/// A script whose placeholders are replaced on first use.
+struct Script {
+    template: &'static str,
+    expanded: OnceLock<Expanded>,
+}
+
+/// The text that a server runs, and the hash under which it caches that text.
+struct Expanded {
+    text: String,
+    hash: String,
+}
+
+impl Script {
+    const fn new(template: &'static str) -> Self {
+        Self { template, expanded: OnceLock::new() }
+    }
+
+    /// Starts a command that runs the script on `key`, with room for a response or steps of `payload_len` bytes.
+    fn command(&self, key: &str, sent_as: SentAs, payload_len: usize) -> Cmd {
+        let expanded = self.expanded.get_or_init(|| expand(self.template));
+        let (name, script) = match sent_as {
+            SentAs::Hash => ("EVALSHA", &expanded.hash),
+            SentAs::Text => ("EVAL", &expanded.text),
+        };
+        let key_count = 1;
+
+        let mut command = empty_command(script.len() + key.len() + payload_len);
+        command.arg(name).arg(script).arg(key_count).arg(key);
+        command
+    }
+}
+
+/// Returns a command with room for a record's fixed fields and `extra_len` more bytes, to avoid reallocations.
+pub(super) fn empty_command(extra_len: usize) -> Cmd {
+    const USUAL_ARGUMENTS: usize = 7;
+    const FIXED_BYTES: usize = 448;
+    Cmd::with_capacity(USUAL_ARGUMENTS, FIXED_BYTES + extra_len)
+}
 
 /// Writes the same expiry again, so that a following `WAIT` has a write to wait for.
+///
+/// A script runs this when it finds that an earlier try of the same call has already written the record.
 const CONFIRM: &str = r"
 local expires = redis.call('PEXPIRETIME', key)
 if expires >= 0 then redis.call('PEXPIREAT', key, expires) end
 ";
 
-impl Scripts {
-    fn new() -> Self {
-        // A line break precedes the steps. Lua counts from 1, and `GETRANGE` from 0.
-        let new_version = format!("{}, {}", version::START + 2, version::END + 1);
-        let stored_version = format!("'{}', '{}'", STEPS + 1 + version::START, STEPS + version::END);
-        let mark: String = version::MARK.iter().map(|byte| format!(r"\{byte}")).collect();
-        let script = |body: &str| {
-            let text = body
-                .replace("CONFIRM", CONFIRM.trim())
-                // Constants are inserted instead of variables, because a script runs from its start each time. The
-                // positions are strings, because Redis is slow with numbers as arguments.
-                .replace("NEW_VERSION", &new_version)
-                .replace("STORED_VERSION", &stored_version)
-                .replace("MARK_LENGTH", &version::MARK.len().to_string())
-                .replace("MARK", &format!("'{mark}'"))
-                .replace("STARTED_END", &(STARTED.len() + OWNER - 1).to_string())
-                .replace("COMPLETED_END", &(COMPLETED.len() + OWNER - 1).to_string())
-                .replace("STEPS", &STEPS.to_string())
-                .replace("HEAD_END", &HEAD_END.to_string())
-                .replace("TOKEN_END", &(STARTED.len() + TOKEN - 1).to_string())
-                .replace("#STARTED", &STARTED.len().to_string())
-                .replace("#COMPLETED", &COMPLETED.len().to_string())
-                .replace("STARTED", &format!("'{STARTED}'"))
-                .replace("COMPLETED", &format!("'{COMPLETED}'"))
-                .replace("OWNER", &OWNER.to_string())
-                .replace("TOKEN", &TOKEN.to_string());
-            Script { hash: redis::Script::new(&text).get_hash().to_owned(), text }
-        };
-        Self {
-            claim: script(CLAIM),
-            lookup: script(LOOKUP),
-            renew: script(RENEW),
-            complete: script(COMPLETE),
-            release: script(RELEASE),
-            erase: script(ERASE),
-            forget: script(FORGET),
-            amend: script(AMEND),
-            keep: script(KEEP),
-            summary: script(SUMMARY),
-        }
+/// Replaces the placeholders in a script.
+///
+/// The values are inserted as literals, because a script runs from its start each time and would have to set variables
+/// again. Lua's positions count from 1, and those of `GETRANGE` from 0. Both include their end. The scripts pass
+/// positions to `GETRANGE` as strings, because Redis is slow with numbers as arguments.
+fn expand(template: &str) -> Expanded {
+    let escaped_mark: String = version::MARK.iter().map(|byte| format!(r"\{byte}")).collect();
+
+    // A placeholder has to come before any other that is a part of its name.
+    let placeholders = [
+        ("CONFIRM", CONFIRM.trim().to_owned()),
+        // The range of the version in new steps, which start with a line break, for `string.sub`.
+        ("NEW_VERSION", format!("{}, {}", version::START + 2, version::END + 1)),
+        // The range of the version in a stored record, for `GETRANGE`.
+        ("STORED_VERSION", format!("'{}', '{}'", STEPS_START + version::START, STEPS_START + version::END - 1)),
+        // The bytes that precede the digits of a version.
+        ("MARK_LENGTH", version::MARK.len().to_string()),
+        ("MARK", format!("'{escaped_mark}'")),
+        // The last byte of the owner in a started and in a completed record, for `GETRANGE`.
+        ("STARTED_END", (STARTED.len() + OWNER_LEN - 1).to_string()),
+        ("COMPLETED_END", (COMPLETED.len() + OWNER_LEN - 1).to_string()),
+        // The length of a started record without its steps.
+        ("STEPS", STARTED_LEN.to_string()),
+        // The last byte that a listing reads, and the last byte of a started record's token, for `GETRANGE`.
+        ("HEAD_END", HEAD_END.to_string()),
+        ("TOKEN_END", (STARTED.len() + TOKEN_LEN - 1).to_string()),
+        // The text with which a record starts in each state, and its length.
+        ("#STARTED", STARTED.len().to_string()),
+        ("#COMPLETED", COMPLETED.len().to_string()),
+        ("STARTED", format!("'{STARTED}'")),
+        ("COMPLETED", format!("'{COMPLETED}'")),
+        // The lengths of the owner (token, fingerprint and attempt number), and of the token alone.
+        ("OWNER", OWNER_LEN.to_string()),
+        ("TOKEN", TOKEN_LEN.to_string()),
+    ];
+
+    let mut text = template.to_owned();
+    for (placeholder, value) in placeholders {
+        text = text.replace(placeholder, &value);
     }
+    let hash = redis::Script::new(&text).get_hash().to_owned();
+    Expanded { text, hash }
 }

@@ -3,6 +3,9 @@
 //! It is not enough to query the sentinels when a connection breaks. After a failover, the old primary can accept
 //! writes for many seconds before it becomes a replica and discards them. So the store polls each sentinel, and calls
 //! wait while any sentinel is promoting a replica.
+//!
+//! [`follow`] starts one polling task for each sentinel. Their reports elect a primary in [`votes`], and each change of
+//! that result outdates the connections of the returned [`ManagedRedis`].
 
 use std::{
     collections::HashMap,
@@ -25,7 +28,7 @@ use crate::store::home::StoreThread;
 
 mod votes;
 
-use votes::{Reply, Report, Votes};
+use votes::{Address, PollResult, Report, Votes};
 
 /// A sentinel advances a failover by one state about this often, and two states come before the promotion.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The states of a failover in which a sentinel still names the old primary.
-const PROMOTING: [&str; 4] = ["wait_start", "select_slave", "send_slaveof_noone", "wait_promotion"];
+const PROMOTING_STATES: [&str; 4] = ["wait_start", "select_slave", "send_slaveof_noone", "wait_promotion"];
 
 /// How long connecting waits for the sentinels to agree. It is below the connect timeout, so the error names the cause.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -43,111 +46,159 @@ const NO_AGREEMENT: &str = "a failover is under way, or the sentinels name diffe
 const ONLY_REMEMBERED: &str = "the newest primary and the sentinels that reported it are unreachable; \
     if they are permanently gone, send SENTINEL REMOVE and SENTINEL MONITOR to the other sentinels";
 
-/// The votes, and the generation of the connections to their primary.
+/// The sentinels' votes, which the polling tasks share with the connections to the primary.
 #[derive(Clone, Default)]
-struct Tally {
+struct Election {
     votes: watch::Sender<Votes>,
+    /// Increases whenever the elected primary changes, which makes the [`ManagedRedis`] reconnect.
     generation: Arc<AtomicU64>,
 }
 
-/// Returns a connection to the primary whose name is the host of `primary`. Polling stops when its last clone is
-/// dropped.
-pub(super) async fn follow(sentinels: Vec<ConnectionInfo>, primary: ConnectionInfo) -> RedisResult<ManagedRedis> {
-    let name = host_and_port(&mut primary.addr().clone())?.0.clone();
-    let mut sentinels: Vec<_> = sentinels.into_iter().map(ManagedRedis::server).collect();
-    let first = join_all(sentinels.iter_mut().map(|sentinel| ask(sentinel, &name))).await;
-    if first.iter().all(Result::is_err) {
-        let failure = first.into_iter().rev().find_map(Result::err);
-        return Err(failure.unwrap_or_else(|| (ErrorKind::EmptySentinelList, "at least one sentinel is needed").into()));
-    }
-    let tally = Tally::default();
-    tally.change(|votes| votes.update(first.into_iter().map(reply).enumerate()));
-    let votes = tally.votes.subscribe();
-    let generation = Arc::clone(&tally.generation);
-    // Poll on the store thread, because this runtime may block or shut down while other runtimes use the store.
-    let thread = StoreThread::get();
-    for (number, sentinel) in sentinels.into_iter().enumerate() {
-        thread.0.spawn(poll(number, sentinel, name.clone(), tally.clone()));
-    }
-    Ok(ManagedRedis::new(move || open_primary(votes.clone(), tally.clone(), primary.clone()), generation))
-}
-
-impl Tally {
-    /// Changes the votes, and invalidates the connections if the primary changes as a result.
-    fn change(&self, change: impl FnOnce(&mut Votes)) {
+impl Election {
+    /// Changes the votes, and outdates the connections if the primary changes as a result.
+    fn modify(&self, modify: impl FnOnce(&mut Votes)) {
         self.votes.send_modify(|votes| {
-            let before = votes.primary().cloned();
-            change(votes);
-            if votes.primary() != before.as_ref() {
+            let old_primary = votes.primary().cloned();
+            modify(votes);
+            if votes.primary() != old_primary.as_ref() {
                 self.generation.fetch_add(1, SeqCst);
             }
         });
     }
 }
 
-async fn open_primary(
-    mut votes: watch::Receiver<Votes>,
-    tally: Tally,
-    primary: ConnectionInfo,
-) -> RedisResult<MultiplexedConnection> {
-    let agreed = timeout(AGREEMENT_TIMEOUT, votes.wait_for(|votes| votes.primary().is_some())).await;
-    let found = agreed.ok().and_then(|votes| votes.ok()?.primary().cloned()).ok_or((ErrorKind::Io, NO_AGREEMENT))?;
-    let mut address = primary.addr().clone();
-    let (host, port) = host_and_port(&mut address)?;
-    (*host, *port) = found.clone();
-    let opening = open_server(primary.set_addr(address));
-    if !votes.borrow().rests_on_memory(&found) {
-        return opening.await;
+/// Returns a connection to whichever server the sentinels report as the primary.
+///
+/// The host of `primary` is the name under which the sentinels monitor that server. Fails unless at least one sentinel
+/// knows the name. Polling stops when the last clone of the connection is dropped.
+pub(super) async fn follow(sentinels: Vec<ConnectionInfo>, primary: ConnectionInfo) -> RedisResult<ManagedRedis> {
+    let mut named_address = primary.addr().clone();
+    let (name, _port) = host_and_port_mut(&mut named_address)?;
+    let name = name.clone();
+
+    let mut sentinels: Vec<_> = sentinels.into_iter().map(ManagedRedis::for_server).collect();
+    let mut first_reports = join_all(sentinels.iter_mut().map(|sentinel| fetch_report(sentinel, &name))).await;
+    if first_reports.iter().all(Result::is_err) {
+        return match first_reports.pop() {
+            Some(Err(last_error)) => Err(last_error),
+            _ => Err((ErrorKind::EmptySentinelList, "at least one sentinel is needed").into()),
+        };
     }
-    let opened = timeout(AGREEMENT_TIMEOUT, opening).await.map_err(|_| (ErrorKind::Io, ONLY_REMEMBERED))?;
-    let mut server = opened.map_err(|error| (ErrorKind::Io, ONLY_REMEMBERED, error.to_string()))?;
-    // Reachable sentinels undo a failover that they never heard of, so check the role. Unlike `ROLE`, `HELLO` needs no
-    // privilege.
-    let hello: RedisResult<HashMap<String, Value>> = redis::cmd("HELLO").query_async(&mut server).await;
-    if hello.is_ok_and(|hello| hello.get("role") == Some(&Value::BulkString(b"replica".into()))) {
-        tally.change(|votes| votes.demote(&found));
+
+    let election = Election::default();
+    election.modify(|votes| votes.update(first_reports.into_iter().map(poll_result).enumerate()));
+    // The tasks poll for as long as a receiver exists, so this one has to be created before them.
+    let votes = election.votes.subscribe();
+
+    // Poll on the store thread, because this runtime may block or shut down while other runtimes use the store.
+    let StoreThread(runtime) = StoreThread::get();
+    for (index, sentinel) in sentinels.into_iter().enumerate() {
+        runtime.spawn(keep_polling(index, sentinel, name.clone(), election.clone()));
     }
-    Ok(server)
+
+    let generation = Arc::clone(&election.generation);
+    let open = move || open_primary(votes.clone(), election.clone(), primary.clone());
+    Ok(ManagedRedis::new(open, generation))
 }
 
-fn host_and_port(address: &mut ConnectionAddr) -> RedisResult<(&mut String, &mut u16)> {
-    match address {
-        ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } => Ok((host, port)),
-        _ => Err((ErrorKind::InvalidClientConfig, "the primary needs a name, as in redis://NAME").into()),
-    }
-}
-
-async fn poll(number: usize, mut sentinel: ManagedRedis, name: String, tally: Tally) {
-    while !tally.votes.is_closed() {
-        let reply = reply(ask(&mut sentinel, &name).await);
-        tally.change(|votes| votes.update([(number, reply)]));
+/// Enters the reports of the sentinel with this index into the election, until no connection needs them.
+async fn keep_polling(index: usize, mut sentinel: ManagedRedis, name: String, election: Election) {
+    while !election.votes.is_closed() {
+        let result = poll_result(fetch_report(&mut sentinel, &name).await);
+        election.modify(|votes| votes.update([(index, result)]));
         sleep(POLL_INTERVAL).await;
     }
 }
 
-fn reply(asked: RedisResult<Report>) -> Reply {
-    match asked {
-        Ok(report) => Reply::Report(report),
-        Err(error) if error.to_string().contains("No such master") => Reply::Removed,
-        Err(_) => Reply::Silence,
-    }
-}
+/// Asks a sentinel what it knows about the primary with this name.
+async fn fetch_report(sentinel: &mut ManagedRedis, name: &str) -> RedisResult<Report> {
+    let mut pipeline = redis::pipe();
+    pipeline.cmd("SENTINEL").arg("MASTER").arg(name);
+    // Only this second command names the new primary before all replicas follow it.
+    pipeline.cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(name);
 
-async fn ask(sentinel: &mut ManagedRedis, name: &str) -> RedisResult<Report> {
-    // Only the second command names the new primary before all replicas follow it.
-    let mut questions = redis::pipe();
-    questions.cmd("SENTINEL").arg("MASTER").arg(name).cmd("SENTINEL").arg("GET-MASTER-ADDR-BY-NAME").arg(name);
-    let (fields, address): (HashMap<String, String>, _) = timeout(POLL_TIMEOUT, questions.query_async(sentinel))
-        .await
-        .map_err(|_| (ErrorKind::Io, "the sentinel did not reply in time"))??;
+    let Ok(replies) = timeout(POLL_TIMEOUT, pipeline.query_async(sentinel)).await else {
+        return Err((ErrorKind::Io, "the sentinel did not reply in time").into());
+    };
+    let (fields, address): (HashMap<String, String>, Address) = replies?;
     let field = |name: &str| fields.get(name).map_or("", String::as_str);
+
     let is_primary = field("role-reported") == "master";
+    // Further flags mark a server that is down, disconnected or being replaced.
+    let is_healthy = field("flags") == "master";
+    // Until it has the run ID, the sentinel only assumes the role.
+    let has_met_server = !field("runid").is_empty();
+
     Ok(Report {
         epoch: field("config-epoch").parse().unwrap_or(0),
         address,
-        is_promoting: PROMOTING.contains(&field("failover-state")),
-        // Until it has the run ID, the sentinel only assumes the role.
-        vouches: is_primary && field("flags") == "master" && !field("runid").is_empty(),
-        age: field("role-reported-time").parse().ok().filter(|_| is_primary),
+        is_promoting: PROMOTING_STATES.contains(&field("failover-state")),
+        vouches: is_primary && is_healthy && has_met_server,
+        role_age_millis: if is_primary { field("role-reported-time").parse().ok() } else { None },
     })
+}
+
+fn poll_result(fetched: RedisResult<Report>) -> PollResult {
+    match fetched {
+        Ok(report) => PollResult::Report(report),
+        Err(error) if error.to_string().contains("No such master") => PollResult::NotMonitored,
+        Err(_) => PollResult::Unreachable,
+    }
+}
+
+/// Waits until the sentinels have elected a primary, and connects to it with the credentials and options of `template`.
+async fn open_primary(
+    mut votes: watch::Receiver<Votes>,
+    election: Election,
+    template: ConnectionInfo,
+) -> RedisResult<MultiplexedConnection> {
+    let Some(primary) = wait_for_primary(&mut votes).await else {
+        return Err((ErrorKind::Io, NO_AGREEMENT).into());
+    };
+
+    let mut address = template.addr().clone();
+    let (host, port) = host_and_port_mut(&mut address)?;
+    (*host, *port) = primary.clone();
+    let info = template.set_addr(address);
+
+    if !votes.borrow().is_only_remembered(&primary) {
+        return open_server(info).await;
+    }
+
+    // Only unreachable sentinels have named this primary, so an error has to tell the operator how to overrule them.
+    let mut connection = match timeout(AGREEMENT_TIMEOUT, open_server(info)).await {
+        Ok(Ok(connection)) => connection,
+        Ok(Err(error)) => return Err((ErrorKind::Io, ONLY_REMEMBERED, error.to_string()).into()),
+        Err(_elapsed) => return Err((ErrorKind::Io, ONLY_REMEMBERED).into()),
+    };
+    // Reachable sentinels undo a failover that they never heard of, so check the role. If that changes the primary,
+    // this connection is outdated before it is used.
+    if is_replica(&mut connection).await {
+        election.modify(|votes| votes.demote(&primary));
+    }
+    Ok(connection)
+}
+
+/// Returns the elected primary, or `None` if the sentinels do not agree on one in time.
+async fn wait_for_primary(votes: &mut watch::Receiver<Votes>) -> Option<Address> {
+    let agreement = votes.wait_for(|votes| votes.primary().is_some());
+    match timeout(AGREEMENT_TIMEOUT, agreement).await {
+        Ok(Ok(votes)) => votes.primary().cloned(),
+        _ => None,
+    }
+}
+
+/// Returns whether a server says that it is a replica.
+async fn is_replica(connection: &mut MultiplexedConnection) -> bool {
+    // Unlike `ROLE`, `HELLO` needs no privilege.
+    let reply: RedisResult<HashMap<String, Value>> = redis::cmd("HELLO").query_async(connection).await;
+    reply.is_ok_and(|fields| fields.get("role") == Some(&Value::BulkString(b"replica".into())))
+}
+
+/// Returns the host and the port of an address. Fails for a Unix socket, which has no host to hold the primary's name.
+fn host_and_port_mut(address: &mut ConnectionAddr) -> RedisResult<(&mut String, &mut u16)> {
+    match address {
+        ConnectionAddr::Tcp(host, port) | ConnectionAddr::TcpTls { host, port, .. } => Ok((host, port)),
+        _ => Err((ErrorKind::InvalidClientConfig, "the primary needs a name, as in redis://NAME").into()),
+    }
 }

@@ -1,58 +1,70 @@
 //! Decides which server is the primary when sentinels disagree.
 //!
-//! The highest epoch wins, even if its sentinel no longer replies. Otherwise a sentinel that has missed a failover
-//! would send the store back to the old primary, which lacks the newest keys. However, epochs restart at 0 when a
-//! sentinel gets a new `SENTINEL MONITOR` command or loses its configuration. So an epoch counts only until a report
-//! shows that it is outdated.
+//! The [polling tasks](super) enter each sentinel's latest report into [`Votes`], which uses no clock and no network.
+//! A report has an *epoch*, which increases with each failover. The highest epoch wins, even if its sentinel no longer
+//! replies. Otherwise a sentinel that has missed a failover would send the store back to the old primary, which lacks
+//! the newest keys.
+//!
+//! However, a sentinel's epoch *restarts* at 0 when it gets a new `SENTINEL MONITOR` command or loses its
+//! configuration. So an epoch counts only until a report shows that it is outdated. A vote's [`Standing`] tracks that.
 
 use std::collections::BTreeMap;
 
+/// The host and the port of a Redis server.
 pub(super) type Address = (String, u16);
+
+/// The result of polling a sentinel.
+#[derive(Debug)]
+pub(super) enum PollResult {
+    Report(Report),
+    /// The sentinel does not monitor the primary's name, as after `SENTINEL REMOVE`.
+    NotMonitored,
+    /// The sentinel has not replied, or has failed in another way.
+    Unreachable,
+}
 
 /// What one sentinel knows about the primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Report {
     /// The configuration epoch, which increases with each failover.
     pub(super) epoch: u64,
+    /// The server that the sentinel names as the primary.
     pub(super) address: Address,
+    /// Whether the sentinel is promoting a replica to replace the named server.
     pub(super) is_promoting: bool,
-    /// Whether the sentinel can reach that server, and the server has reported that it is a primary.
+    /// Whether the sentinel can reach the named server, and that server has reported that it is a primary.
     pub(super) vouches: bool,
-    /// For how many milliseconds the sentinel has considered that server a primary, if it does.
-    pub(super) age: Option<u64>,
+    /// For how long the sentinel has seen the named server in the role of a primary, if it does.
+    pub(super) role_age_millis: Option<u64>,
 }
 
-/// The result of polling a sentinel.
-#[derive(Debug)]
-pub(super) enum Reply {
-    Report(Report),
-    /// The sentinel does not monitor the primary's name.
-    Removed,
-    Silence,
-}
-
-/// The last report of each sentinel, by the sentinel's index, and the primary that the reports elect.
+/// The last report of each sentinel, and the primary that these reports elect.
 #[derive(Debug, Default)]
 pub(super) struct Votes {
-    votes: BTreeMap<usize, Vote>,
+    /// The votes by the index of their sentinel.
+    by_sentinel: BTreeMap<usize, Vote>,
     primary: Option<Address>,
 }
 
+/// The last report of one sentinel, and what has happened to that sentinel.
 #[derive(Debug)]
 struct Vote {
     report: Report,
     standing: Standing,
-    /// Whether the sentinel sent this report in the latest poll.
-    is_living: bool,
+    /// Whether the sentinel sent the report in its latest poll. Otherwise the report is only remembered.
+    is_reachable: bool,
+    /// Whether the sentinel has stopped monitoring the primary's name at some time since the report.
     was_removed: bool,
 }
 
+/// How far the epoch of a sentinel can be compared with those of the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
-    /// The sentinel's history is unknown, so its epoch may date from before the epochs restarted.
+    /// The sentinel's history is unknown, so its epoch may date from before a restart. It cannot elect a primary yet.
     New,
+    /// The sentinel's epoch counts.
     Trusted,
-    /// The sentinel has restarted its epochs, so another sentinel's higher epoch is not necessarily newer.
+    /// The sentinel's epoch counts, but has restarted, so another sentinel's higher epoch is not necessarily newer.
     Restarted,
     /// The report was overruled. The sentinel counts again when it names another server or epoch.
     Outdated,
@@ -64,127 +76,200 @@ impl Votes {
         self.primary.as_ref()
     }
 
-    /// Returns whether the sentinels that reply all name other servers than this one.
-    pub(super) fn rests_on_memory(&self, address: &Address) -> bool {
-        let mut living = self.votes.values().filter(|vote| vote.is_living).peekable();
-        living.peek().is_some() && living.all(|vote| vote.report.address != *address)
+    /// Returns whether some sentinels are reachable, and all of them name another server than `address`.
+    pub(super) fn is_only_remembered(&self, address: &Address) -> bool {
+        let is_any_reachable = self.reachable().next().is_some();
+        is_any_reachable && !self.reachable().any(|vote| vote.names(address))
     }
 
-    /// Records the replies of these sentinels.
-    pub(super) fn update(&mut self, replies: impl IntoIterator<Item = (usize, Reply)>) {
-        replies.into_iter().for_each(|(number, reply)| self.note(number, reply));
+    /// Records the results of polls, each with the index of its sentinel, and elects the primary again.
+    pub(super) fn update(&mut self, results: impl IntoIterator<Item = (usize, PollResult)>) {
+        for (index, result) in results {
+            match result {
+                PollResult::Report(report) => self.record_report(index, report),
+                PollResult::NotMonitored | PollResult::Unreachable => self.record_missing_report(index, &result),
+            }
+        }
+        self.reelect();
+    }
+
+    /// Records that a server is a replica, which overrules the unreachable sentinels that named it as the primary.
+    pub(super) fn demote(&mut self, address: &Address) {
+        self.by_sentinel.retain(|_, vote| vote.is_reachable || !vote.names(address));
+
+        // If only outdated and new votes are left, they have to count again, or no primary could be elected.
+        if self.leading_vote().is_none() {
+            for vote in self.by_sentinel.values_mut() {
+                vote.standing = Standing::New;
+            }
+        }
+        self.reelect();
+    }
+
+    /// Replaces a sentinel's vote.
+    fn record_report(&mut self, index: usize, report: Report) {
+        let standing = match self.by_sentinel.get(&index) {
+            Some(last_vote) => last_vote.standing_after(&report),
+            None => Standing::New,
+        };
+
+        // A failover is newer than every restart seen so far, so those restarts must not outdate it.
+        let has_highest_epoch = self.by_sentinel.values().all(|vote| vote.report.epoch < report.epoch);
+        let is_failover = standing == Standing::Trusted && has_highest_epoch;
+        if is_failover {
+            for vote in self.by_sentinel.values_mut() {
+                if vote.standing == Standing::Restarted {
+                    vote.standing = Standing::Trusted;
+                }
+            }
+        }
+
+        self.by_sentinel.insert(index, Vote { report, standing, is_reachable: true, was_removed: false });
+    }
+
+    /// Records a poll without a report. The sentinel's last report stays, because its epoch may be the highest.
+    fn record_missing_report(&mut self, index: usize, result: &PollResult) {
+        let Some(vote) = self.by_sentinel.get_mut(&index) else {
+            return;
+        };
+        vote.is_reachable = false;
+        if matches!(result, PollResult::NotMonitored) {
+            vote.was_removed = true;
+        }
+    }
+
+    /// Brings the standings up to date with the votes, and then the primary.
+    fn reelect(&mut self) {
         self.trust_newcomers();
         self.accept_restart();
         self.primary = self.elect();
     }
 
-    /// Records that a server is a replica, which overrules the unreachable sentinels that reported it as the primary.
-    pub(super) fn demote(&mut self, address: &Address) {
-        self.votes.retain(|_, vote| vote.is_living || vote.report.address != *address);
-        if self.newest().is_none() {
-            self.votes.values_mut().for_each(|vote| vote.standing = Standing::New);
-        }
-        self.update([]);
-    }
-
-    fn note(&mut self, number: usize, reply: Reply) {
-        let Reply::Report(report) = reply else {
-            if let Some(vote) = self.votes.get_mut(&number) {
-                vote.is_living = false;
-                vote.was_removed |= matches!(reply, Reply::Removed);
-            }
-            return;
-        };
-        let standing = self.votes.get(&number).map_or(Standing::New, |last| last.standing_after(&report));
-        let is_failover =
-            standing == Standing::Trusted && self.votes.values().all(|vote| vote.report.epoch < report.epoch);
-        if is_failover {
-            // This failover is newer than every restart seen so far.
-            let restarted = self.votes.values_mut().filter(|vote| vote.standing == Standing::Restarted);
-            restarted.for_each(|vote| vote.standing = Standing::Trusted);
-        }
-        self.votes.insert(number, Vote { report, standing, is_living: true, was_removed: false });
-    }
-
-    /// Trusts a new sentinel, unless it would outvote one that vouches for another server.
+    /// Trusts each new, reachable sentinel, unless it would outvote one that vouches for another server.
     fn trust_newcomers(&mut self) {
-        let is_disputed = |new: &Vote| {
-            self.rivals(&new.report.address).any(|rival| rival.report.vouches && rival.report.epoch <= new.report.epoch)
-        };
-        let new = self.votes.iter().filter(|(_, vote)| vote.is_living && vote.standing == Standing::New);
-        let trusted: Vec<_> = new.filter(|(_, vote)| !is_disputed(vote)).map(|(number, _)| *number).collect();
-        for number in trusted {
-            self.votes.entry(number).and_modify(|vote| vote.standing = Standing::Trusted);
-        }
-    }
-
-    /// Marks unreachable sentinels as outdated, if a restarted sentinel vouches for another server and no reachable
-    /// sentinel contradicts it.
-    fn accept_restart(&mut self) {
-        let mut restarted = self.votes.values().filter(|vote| vote.is_living && vote.standing == Standing::Restarted);
-        let Some(leader) = restarted.find(|vote| vote.report.vouches && self.rivals(&vote.report.address).count() == 0)
-        else {
-            return;
-        };
-        let Report { epoch, address, .. } = leader.report.clone();
-        for vote in self.votes.values_mut().filter(|vote| !vote.is_living) {
-            if vote.report.address != address || vote.report.epoch > epoch {
-                vote.standing = Standing::Outdated;
+        let mut undisputed = Vec::new();
+        for (index, vote) in &self.by_sentinel {
+            if vote.is_reachable && vote.standing == Standing::New && !self.would_outvote_rival(&vote.report) {
+                undisputed.push(*index);
             }
         }
-        // While a reachable sentinel still has a higher epoch from before the restart, the restart may have to outdate
-        // it later.
-        let highest = self.newest().map(|vote| vote.report.epoch);
-        for vote in self.votes.values_mut().filter(|vote| vote.is_living && vote.standing == Standing::Restarted) {
-            if Some(vote.report.epoch) == highest {
+
+        for (index, vote) in &mut self.by_sentinel {
+            if undisputed.contains(index) {
                 vote.standing = Standing::Trusted;
             }
         }
     }
 
-    fn elect(&self) -> Option<Address> {
-        let newest = &self.newest()?.report;
-        let objects = |vote: &Vote| {
-            let Report { epoch, address, is_promoting, vouches, .. } = &vote.report;
-            match vote.standing {
-                // Either that sentinel is from before a restart, or the others have missed a failover.
-                Standing::New if *address != newest.address => {
-                    *vouches || (self.primary.is_none() && *epoch > newest.epoch)
-                }
-                Standing::Outdated => false,
-                _ => *is_promoting && *epoch == newest.epoch,
-            }
+    /// Returns whether a report's epoch is at least that of a reachable sentinel that vouches for another server.
+    fn would_outvote_rival(&self, report: &Report) -> bool {
+        self.rivals(&report.address).any(|rival| rival.report.vouches && rival.report.epoch <= report.epoch)
+    }
+
+    /// Lets a restarted sentinel overrule the unreachable ones, if no reachable sentinel contradicts it.
+    ///
+    /// After an operator has promoted a server manually, the epoch of a dead sentinel would otherwise win for good.
+    fn accept_restart(&mut self) {
+        let Some(restart) = self.undisputed_restart().cloned() else {
+            return;
         };
-        (!self.votes.values().any(|vote| vote.is_living && objects(vote))).then(|| newest.address.clone())
+
+        for vote in self.by_sentinel.values_mut() {
+            let contradicts_restart = !vote.names(&restart.address) || vote.report.epoch > restart.epoch;
+            if !vote.is_reachable && contradicts_restart {
+                vote.standing = Standing::Outdated;
+            }
+        }
+
+        // While a reachable sentinel still has a higher epoch from before the restart, the restart may have to outdate
+        // it later. So a restarted sentinel becomes an ordinary one only if it has the highest epoch.
+        let highest_epoch = self.leading_vote().map(|vote| vote.report.epoch);
+        for vote in self.by_sentinel.values_mut() {
+            let has_highest_epoch = Some(vote.report.epoch) == highest_epoch;
+            if vote.is_reachable && vote.standing == Standing::Restarted && has_highest_epoch {
+                vote.standing = Standing::Trusted;
+            }
+        }
     }
 
-    /// Returns the vote with the highest epoch that counts. In a tie, the current primary wins.
-    fn newest(&self) -> Option<&Vote> {
-        let counted =
-            self.votes.values().filter(|vote| matches!(vote.standing, Standing::Trusted | Standing::Restarted));
-        counted.max_by_key(|vote| (vote.report.epoch, self.primary() == Some(&vote.report.address), vote.is_living))
+    /// Returns the report of a reachable, restarted sentinel that vouches for its server and has no rivals.
+    fn undisputed_restart(&self) -> Option<&Report> {
+        self.reachable()
+            .filter(|vote| vote.standing == Standing::Restarted)
+            .map(|vote| &vote.report)
+            .find(|report| report.vouches && self.rivals(&report.address).next().is_none())
     }
 
-    /// Returns the reachable sentinels that report another server.
+    /// Returns the server of the leading vote, unless a reachable sentinel vetoes it.
+    fn elect(&self) -> Option<Address> {
+        let leader = &self.leading_vote()?.report;
+        if self.reachable().any(|vote| self.vetoes(vote, leader)) {
+            return None;
+        }
+        Some(leader.address.clone())
+    }
+
+    /// Returns whether `vote` makes it unsafe to send calls to the server of the `leader`.
+    fn vetoes(&self, vote: &Vote, leader: &Report) -> bool {
+        if vote.standing == Standing::Outdated {
+            return false;
+        }
+
+        // Either this sentinel is from before a restart, or the others have missed a failover. The store cannot tell.
+        if vote.standing == Standing::New && !vote.names(&leader.address) {
+            let may_be_newer = self.primary.is_none() && vote.report.epoch > leader.epoch;
+            return vote.report.vouches || may_be_newer;
+        }
+
+        // The leader's server is being replaced, and will discard the writes that it accepts from now on.
+        vote.report.is_promoting && vote.report.epoch == leader.epoch
+    }
+
+    /// Returns the vote with the highest epoch that counts.
+    ///
+    /// In a tie, a vote for the current primary wins, and then that of a reachable sentinel.
+    fn leading_vote(&self) -> Option<&Vote> {
+        let counts = |vote: &&Vote| matches!(vote.standing, Standing::Trusted | Standing::Restarted);
+        self.by_sentinel.values().filter(counts).max_by_key(|vote| {
+            let names_current_primary = self.primary() == Some(&vote.report.address);
+            (vote.report.epoch, names_current_primary, vote.is_reachable)
+        })
+    }
+
+    /// Returns the votes of the reachable sentinels that name another server than `address`, and are not outdated.
     fn rivals(&self, address: &Address) -> impl Iterator<Item = &Vote> {
-        let living = self.votes.values().filter(|vote| vote.is_living && vote.standing != Standing::Outdated);
-        living.filter(move |vote| vote.report.address != *address)
+        self.reachable().filter(move |vote| vote.standing != Standing::Outdated && !vote.names(address))
+    }
+
+    fn reachable(&self) -> impl Iterator<Item = &Vote> {
+        self.by_sentinel.values().filter(|vote| vote.is_reachable)
     }
 }
 
 impl Vote {
+    /// Returns whether the sentinel's last report names this server as the primary.
+    fn names(&self, address: &Address) -> bool {
+        self.report.address == *address
+    }
+
+    /// Returns the standing that the sentinel has once `next` replaces its last report.
     fn standing_after(&self, next: &Report) -> Standing {
         let last = &self.report;
+        if next.epoch > last.epoch {
+            // A failover after a restart still has a low epoch, which older reports may exceed.
+            return if self.standing == Standing::Restarted { Standing::Restarted } else { Standing::Trusted };
+        }
+
         // After a missed poll, a lower age may only mean that the sentinel's process restarted with its old
         // configuration.
-        let is_younger = self.is_living && next.age.zip(last.age).is_some_and(|(next, last)| next < last);
-        if next.epoch > last.epoch {
-            if self.standing == Standing::Restarted { Standing::Restarted } else { Standing::Trusted }
-        } else if next.epoch < last.epoch || next.address != last.address || self.was_removed || is_younger {
-            Standing::Restarted
-        } else {
-            self.standing
-        }
+        let has_age_dropped = match (last.role_age_millis, next.role_age_millis) {
+            (Some(last_age), Some(next_age)) => self.is_reachable && next_age < last_age,
+            _ => false,
+        };
+        // A restart from epoch 0 does not lower the epoch, so the other signs count too.
+        let has_restarted =
+            next.epoch < last.epoch || next.address != last.address || self.was_removed || has_age_dropped;
+        if has_restarted { Standing::Restarted } else { self.standing }
     }
 }
 
@@ -209,16 +294,16 @@ mod tests {
         }
     }
 
-    fn parse(reply: &str) -> (usize, Reply) {
+    fn parse(reply: &str) -> (usize, PollResult) {
         let said = match &reply[2..] {
-            "-" => Reply::Silence,
-            "x" => Reply::Removed,
-            text => Reply::Report(Report {
+            "-" => PollResult::Unreachable,
+            "x" => PollResult::NotMonitored,
+            text => PollResult::Report(Report {
                 epoch: text[..1].parse().unwrap(),
                 address: (text[1..2].to_owned(), 0),
                 is_promoting: text.ends_with('!'),
                 vouches: text.len() == 2,
-                age: None,
+                role_age_millis: None,
             }),
         };
         (reply[..1].parse().unwrap(), said)
