@@ -93,6 +93,7 @@ mod reqwest;
 mod sent_key;
 
 use std::{
+    error::Error,
     iter,
     task::{Context, Poll},
 };
@@ -224,32 +225,44 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> S::Future {
-        let layer = &self.layer;
-        if needs_key(request.method(), request.headers(), &layer.header) {
-            request.headers_mut().insert(layer.header.clone(), new_key(layer.is_quoted));
+        let header = &self.layer.header;
+        if needs_key(request.method(), request.headers(), header) {
+            request.headers_mut().insert(header.clone(), new_key(self.layer.is_quoted));
         }
-        SentKey::report(request.extensions(), request.headers(), &layer.header);
+        SentKey::report(request.extensions(), request.headers(), header);
         self.inner.call(request)
     }
 }
 
+/// Returns whether a request is unsafe and has no idempotency key yet.
 fn needs_key(method: &Method, headers: &HeaderMap, header: &HeaderName) -> bool {
     !is_safe(method) && find_key(headers, header).is_none()
 }
 
+/// Returns a random idempotency key as the value of a header.
 fn new_key(is_quoted: bool) -> HeaderValue {
     let key = random_uuid();
     let text = if is_quoted { format!("\"{key}\"") } else { key.to_string() };
     HeaderValue::try_from(text).expect("a UUID is visible ASCII")
 }
 
-/// Returns the key of a request. If `header` is one of the default headers, this looks at all of them.
+/// Returns the idempotency key of a request, given the `header` that is configured for keys.
 fn find_key<'a>(headers: &'a HeaderMap, header: &HeaderName) -> Option<&'a HeaderValue> {
-    let others = HEADERS.iter().filter(|_| HEADERS.contains(header));
-    iter::once(header).chain(others).find_map(|name| headers.get(name))
+    if let Some(key) = headers.get(header) {
+        return Some(key);
+    }
+
+    // By default, the server reads a key from any of these headers, so each of them stands for the others.
+    let is_default_header = HEADERS.contains(header);
+    if is_default_header { HEADERS.iter().find_map(|name| headers.get(name)) } else { None }
 }
 
-/// RFC 9110, section 9.2.1, and RFC 10008.
+/// Returns whether a method only reads, as defined in RFC 9110, section 9.2.1, and for QUERY in RFC 10008.
 fn is_safe(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE) || method.as_str() == "QUERY"
+}
+
+/// Returns an error and then its sources, from the outermost to the innermost.
+fn error_chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    iter::successors(Some(error), |&error| error.source())
 }

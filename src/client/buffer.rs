@@ -1,11 +1,14 @@
 //! Buffers response bodies, so that a truncated response is retried.
+//!
+//! Tower's retry layer decides as soon as a response's headers arrive, so it would never see a body that breaks off.
+//! [`Buffer`] reads the body first, and turns its failure into a [`BufferError`], which the
+//! [`RetryPolicy`](super::RetryPolicy) examines.
 
 use std::{
     any::Any,
     error::Error as StdError,
     fmt,
     future::Future,
-    iter,
     pin::Pin,
     task::{Context, Poll},
 };
@@ -13,14 +16,14 @@ use std::{
 use bytes::Bytes;
 use http::{Request, Response, response::Parts};
 use http_body::Body;
-use http_body_util::{BodyExt, Collected, LengthLimitError, Limited};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
 use tower::{BoxError, Service};
 use tower_layer::Layer;
 
-use super::reason::FinalRejection;
+use super::{error_chain, reason::FinalRejection};
 
-/// The default limit, in bytes.
-pub(super) const LIMIT: usize = 1 << 20;
+/// How many bytes of a response body are buffered by default.
+pub(super) const DEFAULT_BUFFER_LIMIT: usize = 1 << 20;
 
 /// Reads the whole body of each response before it returns the response.
 ///
@@ -45,7 +48,7 @@ impl BufferLayer {
     /// Creates a layer that buffers bodies of up to 1 MiB.
     #[must_use]
     pub fn new() -> Self {
-        Self { limit: LIMIT }
+        Self { limit: DEFAULT_BUFFER_LIMIT }
     }
 
     /// Sets the maximum length of a body in bytes. Default: 1 MiB (1,048,576).
@@ -97,17 +100,19 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let response = self.inner.call(request);
+        let response_future = self.inner.call(request);
         let limit = self.limit;
+
         Box::pin(async move {
-            let (mut head, body) = response.await.map_err(BufferError::new)?.into_parts();
-            match Limited::new(body, limit).collect().await.map(Collected::to_bytes) {
-                Ok(body) => {
-                    FinalRejection::mark(head.status, &body, &mut head.extensions);
-                    Ok(Response::from_parts(head, body.into()))
-                }
-                Err(cause) => Err(BufferError { cause, head: Some(Box::new(head)) }),
-            }
+            let (mut head, body) = response_future.await.map_err(BufferError::new)?.into_parts();
+            let body = match Limited::new(body, limit).collect().await {
+                Ok(collected) => collected.to_bytes(),
+                Err(cause) => return Err(BufferError { cause, head: Some(Box::new(head)) }),
+            };
+
+            // The retry policy is generic over the body, so it cannot read the name of a rejection itself.
+            FinalRejection::mark(head.status, &body, &mut head.extensions);
+            Ok(Response::from_parts(head, body.into()))
         })
     }
 }
@@ -115,10 +120,12 @@ where
 /// The error of a [`BufferLayer`]: the response did not arrive, was truncated, or exceeded the limit.
 pub struct BufferError {
     cause: BoxError,
+    /// The status and the headers of the response, if only its body has failed.
     head: Option<Box<Parts>>,
 }
 
 impl BufferError {
+    /// Creates the error for a request that has got no response at all.
     fn new(cause: impl Into<BoxError>) -> Self {
         Self { cause: cause.into(), head: None }
     }
@@ -137,9 +144,12 @@ impl BufferError {
 
     /// Finds a `BufferError` in a service's error, also if another Tower layer has boxed or wrapped it.
     pub(super) fn find(error: &dyn Any) -> Option<&Self> {
-        let boxed = error.downcast_ref::<BoxError>().map(|error| &**error as &(dyn StdError + 'static));
-        let mut causes = iter::successors(boxed, |error| (**error).source());
-        error.downcast_ref().or_else(|| causes.find_map(|error| error.downcast_ref()))
+        if let Some(buffer_error) = error.downcast_ref::<Self>() {
+            return Some(buffer_error);
+        }
+
+        let boxed = error.downcast_ref::<BoxError>()?;
+        error_chain(boxed.as_ref()).find_map(|cause| cause.downcast_ref::<Self>())
     }
 }
 
@@ -153,11 +163,11 @@ impl fmt::Debug for BufferError {
 
 impl fmt::Display for BufferError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_too_long() {
-            "the response body exceeds the buffer limit"
+        if self.is_too_long() {
+            f.write_str("the response body exceeds the buffer limit")
         } else {
-            "no complete response was received"
-        })
+            f.write_str("no complete response was received")
+        }
     }
 }
 

@@ -1,8 +1,11 @@
 //! Tells a caller which key its request was sent with.
+//!
+//! The caller keeps one clone of a [`SentKey`], and another travels in the request's extensions. The middleware that
+//! adds keys writes to that clone before it sends the request.
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue};
@@ -49,14 +52,18 @@ impl SentKey {
     /// Returns the value of the key's header, or `None` if the request has no key or has not been sent.
     #[must_use]
     pub fn get(&self) -> Option<HeaderValue> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.lock().clone()
     }
 
-    /// Copies the key from the headers to the `SentKey` in the extensions, if there is one.
+    /// Copies a request's key from its headers to the `SentKey` in its extensions, if there is one.
     pub(super) fn report(extensions: &Extensions, headers: &HeaderMap, header: &HeaderName) {
-        if let Some(Self(key)) = extensions.get() {
-            *key.lock().unwrap_or_else(PoisonError::into_inner) = find_key(headers, header).cloned();
+        if let Some(sent_key) = extensions.get::<Self>() {
+            *sent_key.lock() = find_key(headers, header).cloned();
         }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<HeaderValue>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,6 +1,9 @@
-//! Sends one attempt, and buffers its response within time and size limits.
+//! Sends one attempt of a request, and buffers its response within limits on time and size.
+//!
+//! The [middleware](super) calls [`send`] for each attempt. Reading the body belongs to the attempt, so that a response
+//! that breaks off is retried like one that never arrived.
 
-use std::{error::Error as StdError, io, iter, mem, time::Duration};
+use std::{io, mem, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -13,103 +16,141 @@ use tokio::time::timeout;
 use tower::BoxError;
 
 use crate::client::{
-    is_safe,
-    reason::{FinalRejection, Reason},
+    error_chain, is_safe,
+    reason::{FinalRejection, RetryReason},
 };
 
+/// The limits of one attempt.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
+    /// The time for the attempt, including the buffering of its response.
     pub(super) timeout: Duration,
-    /// In bytes.
+    /// How many bytes of the response body are buffered.
     pub(super) buffer: usize,
 }
 
-/// Returns the result of one attempt, and the reason for a retry if the result is retryable.
-pub(super) async fn run(
+/// How an attempt has ended.
+pub(super) struct AttemptOutcome {
+    pub(super) result: Result<Response>,
+    /// `None` if the result is non-retryable.
+    pub(super) retry_reason: Option<RetryReason>,
+}
+
+/// Passes a request to the `next` middleware once, and decides whether the result is retryable.
+pub(super) async fn send(
     request: Request,
     extensions: &mut Extensions,
     next: Next<'_>,
     mut limits: Limits,
-) -> (Result<Response>, Option<Reason>) {
-    limits.timeout = request.timeout().copied().unwrap_or(limits.timeout);
-    let is_safe = is_safe(request.method());
-    // The status and `Retry-After` apply even if the body is truncated.
-    let mut asked = None;
-    let attempt = async {
+) -> AttemptOutcome {
+    if let Some(request_timeout) = request.timeout() {
+        limits.timeout = *request_timeout;
+    }
+    let is_safe_method = is_safe(request.method());
+
+    // The status and `Retry-After` apply even if the body is truncated or times out.
+    let mut head_reason = None;
+    let exchange = async {
         let response = next.run(request, extensions).await?;
-        asked = reason_of(&response);
-        if is_safe || is_event_stream(&response) { Ok(response) } else { Ok(buffer(response, limits).await?) }
+        head_reason = retry_reason(&response);
+
+        // The caller of a download or an event stream reads the body while it arrives.
+        if is_safe_method || is_event_stream(&response) {
+            return Ok(response);
+        }
+        Ok(buffer_body(response, limits).await?)
     };
-    let result = timeout(limits.timeout, attempt).await;
-    match result {
-        Ok(Ok(response)) => {
-            // The buffered body may have shown that a 409 is final.
-            let reason = reason_of(&response);
-            (Ok(response), reason)
-        }
-        Ok(Err(error)) => {
-            let reason = if is_transient(&error) { Some(Reason::of_broken(asked)) } else { asked };
-            (Err(error), reason)
-        }
-        Err(_) => (Err(Error::middleware(timed_out())), Some(Reason::of_broken(asked))),
+
+    match timeout(limits.timeout, exchange).await {
+        // The reason is determined again, because the buffered body may have shown that a 409 is final.
+        Ok(Ok(response)) => AttemptOutcome { retry_reason: retry_reason(&response), result: Ok(response) },
+        Ok(Err(error)) if is_transient(&error) => AttemptOutcome::incomplete(error, head_reason),
+        Ok(Err(error)) => AttemptOutcome { result: Err(error), retry_reason: head_reason },
+        Err(_elapsed) => AttemptOutcome::incomplete(Error::middleware(timed_out()), head_reason),
     }
 }
 
-fn reason_of(response: &Response) -> Option<Reason> {
-    Reason::of(response.status(), response.headers(), response.extensions())
-}
-
-/// Reads the body until it ends or exceeds the limit, and returns a response that still has all of it.
-async fn buffer(mut response: Response, limits: Limits) -> reqwest::Result<Response> {
-    // reqwest keeps the URL in an extension that only this builder can create.
-    let mut whole = http::Response::builder().url(response.url().clone()).body(()).expect("setting a URL cannot fail");
-    *whole.status_mut() = response.status();
-    *whole.version_mut() = response.version();
-    *whole.headers_mut() = mem::take(response.headers_mut());
-    whole.extensions_mut().extend(mem::take(response.extensions_mut()));
-
-    let mut start = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
-        if start.len() + chunk.len() > limits.buffer {
-            return Ok(whole.map(|()| with_rest([start.into(), chunk], response, limits.timeout)).into());
-        }
-        start.extend_from_slice(&chunk);
+impl AttemptOutcome {
+    /// Returns the outcome of an attempt whose response has not arrived completely, which is always retryable.
+    fn incomplete(error: Error, head_reason: Option<RetryReason>) -> Self {
+        Self { result: Err(error), retry_reason: Some(RetryReason::of_incomplete_response(head_reason)) }
     }
-    FinalRejection::mark(whole.status(), &start, whole.extensions_mut());
-    Ok(whole.map(|()| start).into())
 }
 
-/// Chains the buffered bytes and the rest of the body, which fails if the connection is idle for too long.
-fn with_rest(start: [Bytes; 2], rest: Response, patience: Duration) -> Body {
-    let rest = stream::try_unfold(rest, move |mut rest| async move {
-        let chunk = timeout(patience, rest.chunk()).await.map_err(|_| timed_out())??;
-        Ok::<_, BoxError>(chunk.map(|chunk| (chunk, rest)))
-    });
-    let start = stream::iter(start.into_iter().filter(|chunk| !chunk.is_empty()).map(Ok));
-    Body::wrap(StreamBody::new(start.chain(rest).map(|chunk| chunk.map(Frame::data))))
+fn retry_reason(response: &Response) -> Option<RetryReason> {
+    RetryReason::of_response(response.status(), response.headers(), response.extensions())
 }
 
 fn is_event_stream(response: &Response) -> bool {
-    const TYPE: &[u8] = b"text/event-stream";
-    let start = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.as_bytes().get(..TYPE.len()));
-    start.is_some_and(|start| start.eq_ignore_ascii_case(TYPE))
+    const MEDIA_TYPE: &[u8] = b"text/event-stream";
+
+    let Some(content_type) = response.headers().get(header::CONTENT_TYPE) else {
+        return false;
+    };
+    // Parameters such as a charset may follow the media type.
+    let start = content_type.as_bytes().get(..MEDIA_TYPE.len());
+    start.is_some_and(|start| start.eq_ignore_ascii_case(MEDIA_TYPE))
 }
 
-/// Returns whether a network failure caused an error, which inner middleware may have wrapped.
+/// Reads a response's body until it ends or exceeds the limit, and returns a response that still has all of it.
+async fn buffer_body(mut response: Response, limits: Limits) -> reqwest::Result<Response> {
+    let mut head = take_head(&mut response);
+
+    let mut buffered = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        if buffered.len() + chunk.len() > limits.buffer {
+            let body = resume_body([buffered.into(), chunk], response, limits.timeout);
+            return Ok(head.map(|()| body).into());
+        }
+        buffered.extend_from_slice(&chunk);
+    }
+
+    FinalRejection::mark(head.status(), &buffered, head.extensions_mut());
+    Ok(head.map(|()| buffered).into())
+}
+
+/// Moves everything but the body into a new response, which can be given another body.
+fn take_head(response: &mut Response) -> http::Response<()> {
+    // reqwest keeps the URL in an extension that only this builder can create.
+    let mut head = http::Response::builder().url(response.url().clone()).body(()).expect("setting a URL cannot fail");
+    *head.status_mut() = response.status();
+    *head.version_mut() = response.version();
+    *head.headers_mut() = mem::take(response.headers_mut());
+    head.extensions_mut().extend(mem::take(response.extensions_mut()));
+    head
+}
+
+/// Returns a body with the chunks that were already read from `response`, followed by its remaining chunks.
+///
+/// The body fails if the connection is idle for `idle_timeout`.
+fn resume_body(already_read: [Bytes; 2], response: Response, idle_timeout: Duration) -> Body {
+    let already_read = stream::iter(already_read.into_iter().filter(|chunk| !chunk.is_empty()).map(Ok));
+
+    let remaining = stream::try_unfold(response, move |mut response| async move {
+        let Ok(next_chunk) = timeout(idle_timeout, response.chunk()).await else {
+            return Err(BoxError::from(timed_out()));
+        };
+        Ok(next_chunk?.map(|chunk| (chunk, response)))
+    });
+
+    let frames = already_read.chain(remaining).map(|chunk| chunk.map(Frame::data));
+    Body::wrap(StreamBody::new(frames))
+}
+
+/// Returns whether a network failure has caused an error, which inner middleware may have wrapped.
 fn is_transient(error: &Error) -> bool {
     match error {
         Error::Reqwest(error) => is_from_network(error),
-        Error::Middleware(error) => {
-            let first: &(dyn StdError + 'static) = error.as_ref();
-            iter::successors(Some(first), |cause| (**cause).source()).any(|cause| {
-                cause.downcast_ref().is_some_and(is_from_network) || cause.downcast_ref().is_some_and(is_transient)
-            })
-        }
+        Error::Middleware(error) => error_chain(error.as_ref()).any(|cause| {
+            cause.downcast_ref::<reqwest::Error>().is_some_and(is_from_network)
+                || cause.downcast_ref::<Error>().is_some_and(is_transient)
+        }),
     }
 }
 
+/// Returns whether reqwest has failed for another reason than an invalid request, a redirect or an error status.
 fn is_from_network(error: &reqwest::Error) -> bool {
-    !(error.is_builder() || error.is_redirect() || error.is_status())
+    !error.is_builder() && !error.is_redirect() && !error.is_status()
 }
 
 fn timed_out() -> io::Error {
