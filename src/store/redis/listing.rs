@@ -19,7 +19,7 @@ use super::{
 };
 use crate::store::{Cursor, Filter, Inspect, Keeping, Page, Phase, RecordId, StoreError, Summary, Token, scan::Part};
 
-/// How often a record is read without a script if it keeps changing.
+/// How many times a record that keeps changing is read without a script, before the listing fails.
 const MAX_READS: usize = 5;
 
 /// The reply of `PTTL` for a key that does not exist.

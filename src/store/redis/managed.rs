@@ -77,7 +77,7 @@ struct Connector {
 /// The link that calls use, and the attempt to open the next one.
 #[derive(Default)]
 struct LinkState {
-    /// Whether the other fields belong to the [store thread](crate::store::home), instead of the first runtime.
+    /// Whether links are opened on the [store thread](crate::store::home), instead of the first runtime.
     is_on_store_thread: bool,
     current: Option<Arc<Link>>,
     attempt: Option<ConnectAttempt>,
@@ -216,6 +216,7 @@ impl ManagedRedis {
     {
         let link = self.get_or_open_link().await?;
 
+        // The call ends with its reply, or earlier if its link falls silent and the call may be interrupted.
         let ping_on_drop = PingOnDrop { managed: self, link: &link };
         let interruption = self.watch_for_silence(&link).map(Err);
         let (result, _) = select(pin!(request(link.connection.clone())), pin!(interruption)).await.factor_first();
@@ -237,7 +238,8 @@ impl ManagedRedis {
         loop {
             let attempt = {
                 let mut state = self.lock_state();
-                // A socket is driven by the runtime that opened it, which may be blocked once a second one calls.
+                // Once a second runtime calls, start afresh on the store thread. The old link is driven by the first
+                // runtime, which may be blocked.
                 if !state.is_on_store_thread && self.connector.home.enter() {
                     *state = LinkState { is_on_store_thread: true, ..LinkState::default() };
                 }

@@ -1,12 +1,12 @@
 //! The Lua scripts that read and write records, each followed by the function that builds its command.
 //!
-//! Each script is one atomic operation on the record in `KEYS[1]`, whose format [`record`] describes. A write compares
-//! the start of the record with its first argument, and so checks the state and the
-//! [fencing token](../../../ARCHITECTURE.md#glossary) at once. Upper-case words such as `OWNER` and `STEPS` are
-//! placeholders, which [`expand`] lists and replaces.
+//! Each script is one atomic operation on the record in `KEYS[1]`, whose format [`record`] describes. Upper-case words
+//! such as `OWNER` and `STEPS` are placeholders, which [`expand`] lists and replaces.
 //!
-//! Scripts that rewrite a record have the flag `allow-oom`, because after a successful claim, no later write may fail
-//! for lack of memory. `SET` rejects a TTL of 0, so the scripts delete the record in that case.
+//! Each write after the claim compares the start of the record with its first argument, and so checks the state and the
+//! [fencing token](../../../ARCHITECTURE.md#glossary) at once. Those that use `SET` have the flag `allow-oom`, because
+//! after a successful claim, no later write may fail for lack of memory. `SET` rejects a TTL of 0, so a script that is
+//! given that TTL deletes the record instead.
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -304,7 +304,7 @@ pub(super) fn summary(key: &str) -> Cmd {
 pub(super) struct ListedRecord {
     /// The record's text up to [`HEAD_END`].
     pub(super) head: Vec<u8>,
-    /// The length of the whole record, or 0 if the Redis user lacks the privilege to read it.
+    /// The length of the whole record, or 0 if the Redis user may not run `STRLEN`.
     pub(super) len: u64,
     /// The server's reply to `PTTL`.
     pub(super) ttl_millis: i64,

@@ -1,8 +1,8 @@
 //! Sends writes to Redis, waits for replicas if necessary, and turns the replies into results.
 //!
 //! The batcher passes each [claim](../../../ARCHITECTURE.md#glossary), renewal, completion and release to the
-//! [`Writer`]. The claim of a new key and its completion are first tried with a plain `SET`. If that cannot decide the
-//! call, it fails with [`Retry::Resend`], and the batcher sends it once more, this time as one of the [`scripts`].
+//! [`Writer`]. Where possible, a claim or a completion is first tried with a plain `SET`. If that is not enough, the
+//! call fails with [`Retry::Resend`], and the batcher sends it once more, this time as one of the [`scripts`].
 //!
 //! If the store waits for replicas, one `WAIT` follows each batch. `WAIT` covers only the writes of its own connection
 //! and blocks later commands on it, so the writer then has a separate connection.
@@ -401,7 +401,7 @@ fn complete_with_set(key: &str, started_text: &str, response: &StoredResponse, t
     command
 }
 
-/// Returns what calls do if their connection stops responding. A call that is resent has no further try, so it waits.
+/// Returns what calls do if their connection stops responding. A resent call has no further try, so it keeps waiting.
 fn on_silence(calls: &[Call]) -> OnSilence {
     if calls.iter().any(|call| call.is_resent) { OnSilence::KeepWaiting } else { OnSilence::Interrupt }
 }

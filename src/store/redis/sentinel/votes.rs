@@ -87,7 +87,8 @@ impl Votes {
         for (index, result) in results {
             match result {
                 PollResult::Report(report) => self.record_report(index, report),
-                PollResult::NotMonitored | PollResult::Unreachable => self.record_missing_report(index, &result),
+                PollResult::NotMonitored => self.record_removal(index),
+                PollResult::Unreachable => self.record_missed_poll(index),
             }
         }
         self.reelect();
@@ -127,14 +128,18 @@ impl Votes {
         self.by_sentinel.insert(index, Vote { report, standing, is_reachable: true, was_removed: false });
     }
 
-    /// Records a poll without a report. The sentinel's last report stays, because its epoch may be the highest.
-    fn record_missing_report(&mut self, index: usize, result: &PollResult) {
-        let Some(vote) = self.by_sentinel.get_mut(&index) else {
-            return;
-        };
-        vote.is_reachable = false;
-        if matches!(result, PollResult::NotMonitored) {
+    /// Records that a sentinel no longer monitors the primary's name. Its last report stays.
+    fn record_removal(&mut self, index: usize) {
+        if let Some(vote) = self.by_sentinel.get_mut(&index) {
+            vote.is_reachable = false;
             vote.was_removed = true;
+        }
+    }
+
+    /// Records that a sentinel has not replied. Its last report stays, because its epoch may be the highest.
+    fn record_missed_poll(&mut self, index: usize) {
+        if let Some(vote) = self.by_sentinel.get_mut(&index) {
+            vote.is_reachable = false;
         }
     }
 
