@@ -1,4 +1,7 @@
-//! The request context that log events include: route, status and unresolved step.
+//! What log events say about their request: its route, its status and its unresolved step.
+//!
+//! These values are kept in a task-local, so the code that emits an event need not know them. A front end opens that
+//! context with [`Route::around`], [`responded`] and [`left_unresolved`] fill it in, and `log.rs` reads it.
 
 use std::cell::RefCell;
 
@@ -6,13 +9,14 @@ use http::{Extensions, StatusCode};
 use tokio::task_local;
 
 task_local! {
-    /// The request or job that is being polled.
-    static CONTEXT: RefCell<Context>;
+    /// The context of the request or job that is being polled.
+    static CONTEXT: RefCell<LogContext>;
 }
 
 /// The route pattern that matched a request, such as `/orders/{id}`. Unlike the path, it contains no user data.
 #[derive(Debug, Clone, Default)]
 pub(crate) enum Route {
+    /// No router has provided a pattern, or the work is not part of a request.
     #[default]
     Unknown,
     #[cfg(feature = "axum")]
@@ -21,16 +25,8 @@ pub(crate) enum Route {
     Actix(std::sync::Arc<str>),
 }
 
-#[derive(Debug, Clone, Default)]
-pub(super) struct Context {
-    route: Route,
-    /// The status with which the handler has responded.
-    pub(super) status: Option<StatusCode>,
-    /// The step that the run has left unresolved.
-    pub(super) step: Option<Box<str>>,
-}
-
 impl Route {
+    /// Returns the route that a router has left in a request's extensions.
     #[cfg_attr(not(feature = "axum"), expect(unused_variables, reason = "only axum leaves its pattern there"))]
     pub(crate) fn of(extensions: &Extensions) -> Self {
         #[cfg(feature = "axum")]
@@ -40,53 +36,69 @@ impl Route {
         Self::Unknown
     }
 
-    /// Returns the route of the request that is being polled, for nested work.
+    /// Wraps a request or a job, so that its events name this route in whatever task it is polled.
+    pub(crate) fn around<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
+        CONTEXT.scope(RefCell::new(LogContext::new(self)), future)
+    }
+
+    /// Calls a function, whose events name this route.
+    pub(crate) fn during(self, function: impl FnOnce()) {
+        CONTEXT.sync_scope(RefCell::new(LogContext::new(self)), function);
+    }
+
+    /// Returns the route of the request that is being polled, so that nested work can name it too.
     pub(crate) fn current() -> Self {
         CONTEXT.try_with(|context| context.borrow().route.clone()).unwrap_or_default()
     }
 
-    /// Calls a function with the current route's pattern. A clone would write to a counter that all threads share.
+    /// Calls a function with the route pattern of the request that is being polled.
+    ///
+    /// This is cheaper than [`current`](Self::current), whose clone writes to a reference count that all threads share.
     pub(crate) fn with_current_pattern<T>(function: impl Fn(Option<&str>) -> T) -> T {
-        CONTEXT.try_with(|context| function(context.borrow().route())).unwrap_or_else(|_| function(None))
+        match CONTEXT.try_with(|context| function(context.borrow().route.pattern())) {
+            Ok(output) => output,
+            Err(_outside_of_request) => function(None),
+        }
     }
 
-    /// Lets the events of a request or job name this route, in whatever task it is polled.
-    pub(crate) fn around<F: Future>(self, flow: F) -> impl Future<Output = F::Output> {
-        CONTEXT.scope(self.into_context(), flow)
-    }
-
-    /// Lets the events of a function name this route.
-    pub(crate) fn during(self, function: impl FnOnce()) {
-        CONTEXT.sync_scope(self.into_context(), function);
-    }
-
-    fn into_context(self) -> RefCell<Context> {
-        RefCell::new(Context { route: self, status: None, step: None })
-    }
-}
-
-impl Context {
-    pub(super) fn current() -> Self {
-        CONTEXT.try_with(|context| context.borrow().clone()).unwrap_or_default()
-    }
-
-    pub(super) fn route(&self) -> Option<&str> {
-        match &self.route {
-            Route::Unknown => None,
+    pub(super) fn pattern(&self) -> Option<&str> {
+        match self {
+            Self::Unknown => None,
             #[cfg(feature = "axum")]
-            Route::Axum(pattern) => Some(pattern.as_str()),
+            Self::Axum(pattern) => Some(pattern.as_str()),
             #[cfg(feature = "actix-web")]
-            Route::Actix(pattern) => Some(pattern),
+            Self::Actix(pattern) => Some(pattern),
         }
     }
 }
 
-/// Reports the status of the handler's response.
+/// What is known so far about a request or a job.
+#[derive(Debug, Clone, Default)]
+pub(super) struct LogContext {
+    pub(super) route: Route,
+    /// The status with which the handler has responded.
+    pub(super) status: Option<StatusCode>,
+    /// The name of the step that the run has left [unresolved](../../ARCHITECTURE.md#glossary).
+    pub(super) unresolved_step: Option<Box<str>>,
+}
+
+impl LogContext {
+    fn new(route: Route) -> Self {
+        Self { route, status: None, unresolved_step: None }
+    }
+
+    /// Returns a copy of the current context, or an empty context outside of any request or job.
+    pub(super) fn current() -> Self {
+        CONTEXT.try_with(|context| context.borrow().clone()).unwrap_or_default()
+    }
+}
+
+/// Adds the status of the handler's response to the current context, if there is one.
 pub(crate) fn responded(status: StatusCode) {
     let _ = CONTEXT.try_with(|context| context.borrow_mut().status = Some(status));
 }
 
-/// Reports that the run ends without having resolved this step.
+/// Adds the step that the run leaves unresolved to the current context, if there is one.
 pub(crate) fn left_unresolved(step: &str) {
-    let _ = CONTEXT.try_with(|context| context.borrow_mut().step = Some(step.into()));
+    let _ = CONTEXT.try_with(|context| context.borrow_mut().unresolved_step = Some(step.into()));
 }
