@@ -1,4 +1,7 @@
 //! Random UUIDs, and jitter for delays.
+//!
+//! A UUID may become a [fencing token](../ARCHITECTURE.md#glossary), so it must never repeat, and comes from the
+//! operating system. Jitter only has to differ between instances, so it uses a cheaper source.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -18,8 +21,16 @@ pub(crate) fn random_uuid() -> Uuid {
     Builder::from_random_bytes(bytes).into_uuid()
 }
 
-/// Adds jitter of up to a quarter to a delay, so that instances do not act in lockstep. The values may repeat after a
-/// fork.
-pub(crate) fn jittered(pause: Duration) -> Duration {
-    pause.saturating_mul(384 + (RandomState::new().hash_one(()) as u8 as u32)) / 512
+/// Lengthens or shortens a delay by up to a quarter, so that instances do not act in lockstep.
+///
+/// The values may repeat after a fork.
+pub(crate) fn jittered(delay: Duration) -> Duration {
+    // The factor is a fraction from 384/512 to 639/512, which is about 0.75 to 1.25.
+    const LOWEST_NUMERATOR: u32 = 384;
+    const DENOMINATOR: u32 = 512;
+
+    // Each `RandomState` has different keys, so it hashes the same input to a different value.
+    let random_byte = RandomState::new().hash_one(()) as u8;
+    let numerator = LOWEST_NUMERATOR + u32::from(random_byte);
+    delay.saturating_mul(numerator) / DENOMINATOR
 }

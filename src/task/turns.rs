@@ -1,17 +1,19 @@
 //! Limits how often short-lived owners, such as a `Once` for each job, start their background tasks.
 //!
-//! A purge or a scan calls the store as soon as it starts, which would cost more than the job. So once many owners
-//! have been dropped, only a few new tasks in each [`TURN`] start at once. The others wait, and usually end with their
-//! owner before they have called the store.
+//! A purge or a [recovery scan](../../ARCHITECTURE.md#glossary) calls the store as soon as it starts, which would cost
+//! more than the job. So `Background` spawns these tasks through [`Turns::run`]. That divides time into windows of five
+//! seconds, called *turns*. Once many owners have been dropped, only a few new tasks in each turn start at once. The
+//! others are delayed, and usually end with their owner before they have called the store.
 //!
-//! A store has no identity, so all stores of a runtime share the turns. Jobs may visit them in a fixed order, so the
-//! first task of a turn starts, and the nth has a chance of one in n. Ten thousand jobs then start about ten tasks.
+//! A store has no identity, so all stores of a runtime share the turns. Jobs may visit the stores in a fixed order, so
+//! starting only the first tasks of a turn could starve a store. Instead, the nth task starts with a chance of about
+//! one in n. Ten thousand jobs then start about ten tasks.
 
 use std::{
     collections::VecDeque,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -25,25 +27,37 @@ use tokio::{
 use super::Stop;
 use crate::random::random_uuid;
 
-/// How many owners may be dropped before new tasks take turns.
-const FREE_DROPS: usize = 16;
+/// How many owners have to be dropped before any task is delayed.
+const DROPS_BEFORE_LIMIT: usize = 16;
 
-const TURN: Duration = Duration::from_secs(5);
+/// The length of a turn.
+const TURN_LENGTH: Duration = Duration::from_secs(5);
 
-/// A task without a turn waits this long for each live task. So at most four of them start in a second, however many
-/// jobs run concurrently, and fewer if the store is too slow to let the earlier ones end.
-const WAIT_PER_TASK: Duration = Duration::from_millis(250);
+/// How much each live task adds to the delay of a new one. At most four delayed tasks then start in a second, however
+/// many jobs run concurrently, and fewer if the store is too slow to let the earlier ones end.
+const DELAY_PER_TASK: Duration = Duration::from_millis(250);
 
-/// The usual interval of a task. The drops are forgotten if no turn has begun for this long.
-const LONGEST_WAIT: Duration = Duration::from_secs(60);
+/// The longest delay of a task, which equals the usual interval between a task's calls.
+const MAX_DELAY: Duration = Duration::from_secs(60);
 
-/// Nothing announces the end of a runtime, so only this many of the most recently used entries are kept.
-const MOST_ENTRIES: usize = 128;
+/// The dropped owners are forgotten if no turn has begun for this long.
+const FORGET_DROPS_AFTER: Duration = MAX_DELAY;
 
-/// Runtimes in tests have their own clocks, and must not delay each other.
-static TURNS: Mutex<VecDeque<(runtime::Id, Chore, Arc<Turns>)>> = Mutex::new(VecDeque::new());
+/// The capacity of [`REGISTRY`]. Nothing announces the end of a runtime, so the least recently used entry is evicted.
+const MAX_ENTRIES: usize = 128;
 
-/// The kinds of tasks, each of which has its own turns.
+/// The rate limits of this process, with the most recently used one first.
+///
+/// Each runtime has its own, because runtimes in tests have their own clocks, and must not delay each other.
+static REGISTRY: Mutex<VecDeque<Entry>> = Mutex::new(VecDeque::new());
+
+struct Entry {
+    runtime: runtime::Id,
+    chore: Chore,
+    turns: Arc<Turns>,
+}
+
+/// The kind of a background task. Each kind has its own rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Chore {
     Purge,
@@ -54,68 +68,112 @@ pub(crate) enum Chore {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Left {
     Nothing,
-    /// A new turn begins at once, because jobs may add records faster than a few batches in each turn remove them.
+    /// The purge has stopped while expired records were left.
     Backlog,
 }
 
+/// The rate limit for starting one kind of task on one runtime.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
+    /// How many owners have been dropped recently.
     drops: AtomicUsize,
-    /// Each task has a clone, until it has ended.
+    /// Counts the live tasks, each of which holds a clone until it has ended.
     tasks: Arc<()>,
-    /// When the current turn began, and how many tasks have been created in it.
+    /// When the current turn began, and how many tasks have been created in it. If this is `None`, the next task begins
+    /// a new turn.
     turn: Mutex<Option<(Instant, usize)>>,
 }
 
 impl Turns {
-    pub(super) fn of(runtime: &Handle, chore: Chore) -> Arc<Self> {
-        let mut all = lock(&TURNS);
-        let known = all.iter().position(|(id, kind, _)| (*id, *kind) == (runtime.id(), chore));
-        let turns = known.and_then(|at| all.remove(at)).map_or_else(Arc::default, |(.., turns)| turns);
-        all.truncate(MOST_ENTRIES - 1);
-        all.push_front((runtime.id(), chore, Arc::clone(&turns)));
+    /// Returns the rate limit for this runtime and kind of task, and creates it if there is none.
+    pub(super) fn shared(runtime: &Handle, chore: Chore) -> Arc<Self> {
+        let runtime = runtime.id();
+        let mut registry = lock(&REGISTRY);
+
+        let position = registry.iter().position(|entry| entry.runtime == runtime && entry.chore == chore);
+        let turns = match position.and_then(|position| registry.remove(position)) {
+            Some(entry) => entry.turns,
+            None => Arc::default(),
+        };
+
+        registry.truncate(MAX_ENTRIES - 1);
+        registry.push_front(Entry { runtime, chore, turns: Arc::clone(&turns) });
         turns
     }
 
-    pub(super) fn count_drop(&self) {
-        self.drops.fetch_add(1, Relaxed);
-    }
-
-    /// Runs a task in its turn or after its wait, unless its owner is dropped before that. Without a box, this future
-    /// would have room for the task twice.
+    /// Runs a task at once or after a delay, unless its owner is dropped before it starts.
+    ///
+    /// The task is boxed, because this future would otherwise have room for it twice.
     pub(super) async fn run(self: Arc<Self>, stop: Stop, task: BoxFuture<'static, Left>) {
-        let _counted = Arc::clone(&self.tasks);
-        if stop.is_due() || !self.take_turn() && timeout(self.wait(), stop.wait()).await.is_ok() {
+        let _live_task = Arc::clone(&self.tasks);
+        if stop.is_due() {
             return;
         }
+
+        if !self.admit() {
+            let is_owner_gone = timeout(self.delay(), stop.wait()).await.is_ok();
+            if is_owner_gone {
+                return;
+            }
+        }
+
+        // Jobs may add records faster than a few batches in each turn remove them. So a backlog ends the turn, which
+        // lets the next task start at once.
         if task.await == Left::Backlog {
             *lock(&self.turn) = None;
         }
     }
 
-    fn take_turn(&self) -> bool {
+    /// Counts a new task in the current turn, and returns whether that task may start without a delay.
+    fn admit(&self) -> bool {
         let mut turn = lock(&self.turn);
-        if turn.is_some_and(|(begun, _)| begun.elapsed() >= LONGEST_WAIT) {
-            self.drops.store(0, Relaxed);
+        if let Some((began_at, _)) = *turn {
+            let age = began_at.elapsed();
+            if age >= FORGET_DROPS_AFTER {
+                self.drops.store(0, Ordering::Relaxed);
+            }
+            if age >= TURN_LENGTH {
+                *turn = None;
+            }
         }
-        turn.take_if(|(begun, _)| begun.elapsed() >= TURN);
-        let (_, created) = turn.get_or_insert_with(|| (Instant::now(), 0));
-        *created += 1;
+
+        let (_, tasks_in_turn) = turn.get_or_insert_with(|| (Instant::now(), 0));
+        *tasks_in_turn += 1;
+
+        let is_first_in_turn = *tasks_in_turn == 1;
+        if is_first_in_turn || self.drops.load(Ordering::Relaxed) < DROPS_BEFORE_LIMIT {
+            return true;
+        }
         // The live tasks lower the chance, so that they do not pile up while the store hangs.
-        let is_chosen = || (random_uuid().as_fields().0 as usize).is_multiple_of(*created + self.live_tasks());
-        *created == 1 || self.drops.load(Relaxed) < FREE_DROPS || is_chosen()
+        one_in(*tasks_in_turn + self.live_tasks())
     }
 
+    /// Returns how long a task waits if it may not start at once.
+    fn delay(&self) -> Duration {
+        let live_tasks = u32::try_from(self.live_tasks()).unwrap_or(u32::MAX);
+        (DELAY_PER_TASK * live_tasks).min(MAX_DELAY)
+    }
+
+    /// Returns how many tasks are running or delayed.
     fn live_tasks(&self) -> usize {
+        // One reference is the field itself.
         Arc::strong_count(&self.tasks) - 1
     }
 
-    fn wait(&self) -> Duration {
-        (WAIT_PER_TASK * self.live_tasks().try_into().unwrap_or(u32::MAX)).min(LONGEST_WAIT)
+    /// Notes that the owner of a task has been dropped. Many drops show that owners are short-lived.
+    pub(super) fn count_dropped_owner(&self) {
+        self.drops.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-// No code of the user runs under these locks.
+/// Returns `true` with a probability of one in `n`.
+fn one_in(n: usize) -> bool {
+    // The first 32 bits of a random UUID contain no version or variant.
+    let (random, ..) = random_uuid().as_fields();
+    (random as usize).is_multiple_of(n)
+}
+
+/// Locks a mutex and ignores poisoning, because no code of the user runs under this module's locks.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
