@@ -13,7 +13,6 @@ use super::{Event, emit, emit_metric};
 
 /// A gauge that counts things while they last.
 #[derive(Debug, Clone, Copy)]
-#[allow(dead_code, reason = "only the feature `metrics` has gauges")]
 pub(crate) enum GaugeKind {
     /// The guarded requests that are between their claim and their last write.
     ActiveRequest,
@@ -44,7 +43,7 @@ impl Level {
         Self(Some(gauge))
     }
 
-    /// Subtracts one from the gauge before the guard is dropped. Further calls do nothing.
+    /// Subtracts one from the gauge now, instead of when the guard is dropped. Further calls do nothing.
     pub(crate) fn leave(&mut self) {
         if let Some(gauge) = self.0.take() {
             emit_metric(&Event::GaugeDecremented(gauge));

@@ -1,8 +1,8 @@
 //! A background task that ends after its owner is dropped.
 //!
-//! A layer or a `Once` holds a [`Background`] for its purge, and another for its recovery scan. Every request asks them
-//! to keep their tasks running, so a task starts on first use, and starts again if its runtime has ended. The task gets
-//! a [`Stop`], from which it learns that its owner is gone.
+//! A layer or a `Once` owns a [`Background`] for each of its tasks, such as the purge and the recovery scan. Every
+//! guarded request asks for those two to keep running, so each starts on first use, and starts again if its runtime has
+//! ended. A task gets a [`Stop`], from which it learns that its owner is gone.
 
 use std::sync::{Arc, Mutex};
 

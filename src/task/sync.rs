@@ -18,7 +18,7 @@ pub(crate) use tokio::spawn;
 #[cfg(not(shuttle))]
 pub(crate) use super::to_end;
 
-/// Only boxes the future, which so ends with its caller, because shuttle has no runtime on which it could continue.
+/// Boxes the future. It ends with its caller, because shuttle has no runtime on which it could continue.
 #[cfg(shuttle)]
 pub(crate) fn to_end<T>(
     future: impl Future<Output = T> + Send + 'static,

@@ -30,7 +30,6 @@ use crate::random::random_uuid;
 /// How many owners have to be dropped before any task is delayed.
 const DROPS_BEFORE_LIMIT: usize = 16;
 
-/// The length of a turn.
 const TURN_LENGTH: Duration = Duration::from_secs(5);
 
 /// How much each live task adds to the delay of a new one. At most four delayed tasks then start in a second, however
@@ -40,7 +39,7 @@ const DELAY_PER_TASK: Duration = Duration::from_millis(250);
 /// The longest delay of a task, which equals the usual interval between a task's calls.
 const MAX_DELAY: Duration = Duration::from_secs(60);
 
-/// The dropped owners are forgotten if no turn has begun for this long.
+/// The count of dropped owners is reset if no turn has begun for this long.
 const FORGET_DROPS_AFTER: Duration = MAX_DELAY;
 
 /// The capacity of [`REGISTRY`]. Nothing announces the end of a runtime, so the least recently used entry is evicted.
@@ -64,7 +63,7 @@ pub(crate) enum Chore {
     Scan,
 }
 
-/// What a task has left undone when its owner was dropped.
+/// What a task leaves undone when it ends because its owner was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Left {
     Nothing,
