@@ -1,156 +1,176 @@
-//! Describes an interrupted run's steps and commits for `list --half-done` and `show`.
+//! Finds out why an abandoned record needs an operator, and describes its steps and commits.
+//!
+//! Such a record is either [blocked](../../../ARCHITECTURE.md#glossary) or "half done", which is the CLI's word for
+//! partially completed or stuck. `stats` counts the results of [`Diagnosis::look_up`], and `list` prints them.
 
 use std::fmt::Write;
 
 use serde_json::{Value, json};
 use tower_idempotency::{
-    Scope,
+    StoredResponse,
     listing::{self, Entry, LookedUp, Outlook, Stage},
-    store::{Inspect, RecordId, State, StoredStep, Summary},
+    store::{Filter, Inspect, Record, RecordId, State, StoredStep, Summary},
 };
 
-use crate::{failure::Failure, output, quote::word};
+use crate::{failure::Failure, quote, records, summary};
 
-/// The width of a row up to its steps.
-const WIDTH: usize = 112;
+/// The width of the columns that precede STEPS in the table of `list --half-done`.
+const SUMMARY_WIDTH: usize = 112;
 
-/// The steps and receipts of an interrupted record. `None` stands for what cannot be read.
+/// Why an abandoned record needs an operator. A stuck key without work can be both blocked and half done.
+#[derive(Default)]
+pub(crate) struct Diagnosis {
+    /// The record's attempt ID, if the record has no work and its retries are rejected.
+    pub(crate) blocked: Option<LookedUp>,
+    /// The record's work, if that work is partially completed or the key is stuck.
+    pub(crate) half_done: Option<HalfDone>,
+}
+
+/// The work of an interrupted run. In each field, `None` stands for what cannot be read.
 #[derive(Default)]
 pub(crate) struct HalfDone {
+    /// The entries of the step list that have no receipt.
     steps: Option<Vec<StoredStep>>,
     receipts: Vec<Option<StoredStep>>,
-    /// The steps and receipts, merged.
+    /// The steps and the receipts, merged into one list.
     entries: Option<Vec<Entry>>,
-    /// The attempt at which the record was read, which may be later than the summary's.
-    attempt: Option<LookedUp>,
+    /// The attempt at which the record was read, which may be later than the attempt in its summary.
+    attempt_id: Option<LookedUp>,
     /// Whether a recovery function is responsible for the work.
     has_recovery: Option<bool>,
 }
 
-/// Why an abandoned record needs an operator. A stuck key without work can have both reasons.
-#[derive(Default)]
-pub(crate) struct Trouble {
-    /// Its attempt, if it has no work and its retries are rejected.
-    pub(crate) blocked: Option<LookedUp>,
-    pub(crate) half_done: Option<HalfDone>,
-}
-
-impl Trouble {
-    /// Finds no trouble if a retry simply runs again, or if the record is no longer abandoned. A record that cannot be
-    /// read may have steps, so it counts as partially completed.
-    pub(crate) async fn of(store: &dyn Inspect, summary: &Summary, wanted: Option<&Scope>) -> Result<Self, Failure> {
-        let unreadable = || {
-            let half_done = HalfDone { attempt: LookedUp::listed(summary), ..HalfDone::default() };
-            Self { blocked: None, half_done: Some(half_done) }
-        };
-        // A listing omits a scope that is too long.
-        let Some(scope) = summary.scope.as_ref().or(wanted) else { return Ok(unreadable()) };
-        let id = RecordId::new(scope.clone(), summary.key.clone());
+impl Diagnosis {
+    /// Reads and diagnoses a record that was listed as abandoned with `filter`.
+    ///
+    /// The diagnosis is empty if a retry would simply run again, or if the record is no longer abandoned.
+    pub(crate) async fn look_up(store: &dyn Inspect, summary: &Summary, filter: &Filter) -> Result<Self, Failure> {
+        let Some(id) = records::listed_id(summary, filter) else { return Ok(Self::unreadable(summary)) };
         let record = match store.lookup(&id).await {
             Ok(Some(record)) if matches!(record.state, State::Abandoned { .. }) => record,
             Ok(_) => return Ok(Self::default()),
-            Err(error) if error.is_damaged() => return Ok(unreadable()),
+            Err(error) if error.is_damaged() => return Ok(Self::unreadable(summary)),
             Err(error) => return Err(error.into()),
         };
-        let stored = if store.keeps_receipts().await? { store.receipts(&id, record.token).await? } else { None };
-        let stored = stored.unwrap_or_default();
-        let receipts: Vec<_> = stored.iter().map(|one| StoredStep::from_receipt(one).ok()).collect();
-        let mut steps = record.decode_steps().ok();
-        if let Some(steps) = &mut steps {
-            steps.retain(|step| receipts.iter().flatten().all(|receipt| receipt.name() != step.name()));
-        }
-        let entries = listing::entries(&id, &record, &stored).ok();
-        let is_untouched = match &entries {
-            Some(entries) => entries.iter().all(|entry| entry.stage.is_harmless()),
-            None => listing::has_empty_list(&record) && stored.is_empty(),
+
+        let receipts = records::receipts_or_empty(store, &id, &record).await?;
+        Ok(Self::of(&id, summary, &record, &receipts))
+    }
+
+    /// Diagnoses a record that cannot be read. It may have steps, so it counts as half done.
+    fn unreadable(summary: &Summary) -> Self {
+        let half_done = HalfDone { attempt_id: LookedUp::listed(summary), ..HalfDone::default() };
+        Self { blocked: None, half_done: Some(half_done) }
+    }
+
+    fn of(id: &RecordId, summary: &Summary, record: &Record, stored_receipts: &[StoredResponse]) -> Self {
+        let attempt_id = LookedUp::of(record);
+        let stuck_reason = listing::stuck(summary);
+        let entries = listing::entries(id, record, stored_receipts).ok();
+        let has_work = match &entries {
+            Some(entries) => entries.iter().any(|entry| !entry.stage.is_harmless()),
+            None => !listing::has_empty_list(record) || !stored_receipts.is_empty(),
         };
-        let attempt = Some(LookedUp::of(&record));
-        let is_half_done = !is_untouched || listing::stuck(summary).is_some();
-        // The record may name a recovery function that no service has.
-        let is_orphan = listing::stuck(summary) == Some("no-recovery");
-        let outlook = Outlook::of(&id, &record, &stored, !is_untouched);
-        let has_recovery = entries.is_some().then_some(outlook.recovery && !is_orphan);
-        Ok(Self {
-            blocked: attempt.filter(|_| is_untouched && listing::is_blocked(summary, &record)),
-            half_done: is_half_done.then_some(HalfDone { steps, receipts, entries, attempt, has_recovery }),
-        })
+
+        let is_blocked = !has_work && listing::is_blocked(summary, record);
+        let blocked = is_blocked.then_some(attempt_id);
+        if !has_work && stuck_reason.is_none() {
+            return Self { blocked, half_done: None };
+        }
+
+        // A record can name a recovery function that no service has. The recovery scan then marks it as `no-recovery`.
+        let names_recovery = Outlook::of(id, record, stored_receipts, has_work).recovery;
+        let has_recovery = names_recovery && stuck_reason != Some("no-recovery");
+
+        let receipts: Vec<_> = stored_receipts.iter().map(|receipt| StoredStep::from_receipt(receipt).ok()).collect();
+        let half_done = HalfDone {
+            steps: steps_without_receipt(record, &receipts),
+            receipts,
+            has_recovery: entries.is_some().then_some(has_recovery),
+            entries,
+            attempt_id: Some(attempt_id),
+        };
+        Self { blocked, half_done: Some(half_done) }
     }
 }
 
+/// Decodes a record's step list, and leaves out the entries that one of the `receipts` already describes.
+fn steps_without_receipt(record: &Record, receipts: &[Option<StoredStep>]) -> Option<Vec<StoredStep>> {
+    let mut steps = record.decode_steps().ok()?;
+    steps.retain(|step| receipts.iter().flatten().all(|receipt| receipt.name() != step.name()));
+    Some(steps)
+}
+
 impl HalfDone {
+    /// Returns the column headings of `list --half-done`.
     pub(crate) fn heading() -> String {
-        format!("{:<WIDTH$} STEPS", output::heading())
+        format!("{:<SUMMARY_WIDTH$} STEPS", summary::heading())
     }
 
+    /// Formats the record and its steps as a table row.
     pub(crate) fn row(&self, summary: &Summary) -> String {
-        let describe = |entry: &Entry| {
-            let note = match entry.stage {
-                Stage::Finished | Stage::Committed => return word(&entry.name).to_string(),
-                Stage::InDoubt => {
-                    format!("begun{}, key {}", began(entry).map_or(String::new(), |time| format!(" {time}")), entry.key)
-                }
-                Stage::Decided => "decided".to_owned(),
-                Stage::NotCommitted => "not committed".to_owned(),
-                Stage::Unsent => "not sent".to_owned(),
-                Stage::Settled => "settled".to_owned(),
-                Stage::Retracted => "retracted".to_owned(),
-            };
-            format!("{} ({note})", word(&entry.name))
+        let steps = match &self.entries {
+            Some(entries) => entries.iter().map(describe_entry).collect::<Vec<_>>().join(", "),
+            None => "(encrypted or unreadable)".to_owned(),
         };
-        let steps = self.entries.as_ref().map(|entries| Vec::from_iter(entries.iter().map(describe)).join(", "));
-        format!(
-            "{:<WIDTH$} {}",
-            output::row(summary, self.attempt),
-            steps.as_deref().unwrap_or("(encrypted or unreadable)")
-        )
+        format!("{:<SUMMARY_WIDTH$} {steps}", summary::row(summary, self.attempt_id))
     }
 
+    /// Formats the record and its steps as a JSON object.
     pub(crate) fn document(&self, summary: &Summary) -> Value {
-        let describe = |step: &StoredStep| json!({ "name": step.name(), "is_finished": step.is_finished() });
-        let mut document = output::record(summary, self.attempt);
-        document["steps"] = self.steps.as_ref().map_or(Value::Null, |steps| steps.iter().map(describe).collect());
-        document["receipts"] = self.receipts.iter().map(|receipt| receipt.as_ref().map(describe)).collect();
-        document["unfinished"] = steps_at(Stage::InDoubt, self.entries.as_deref());
-        document["settled"] = steps_at(Stage::Settled, self.entries.as_deref());
+        let mut document = summary::document(summary, self.attempt_id);
+        document["steps"] = match &self.steps {
+            Some(steps) => steps.iter().map(step_document).collect(),
+            None => Value::Null,
+        };
+        document["receipts"] = self.receipts.iter().map(|receipt| receipt.as_ref().map(step_document)).collect();
+        document["unfinished"] = entries_at_stage(self.entries.as_deref(), Stage::InDoubt);
+        document["settled"] = entries_at_stage(self.entries.as_deref(), Stage::Settled);
         document["has_recovery"] = self.has_recovery.into();
         document
     }
 }
 
-/// Returns the lines of `show` for one entry, each as a label and a text.
-pub(crate) fn lines(entry: &Entry) -> Vec<(&'static str, String)> {
-    let (label, state) = match entry.stage {
-        Stage::Decided => ("decision", "finished"),
-        Stage::Committed => ("receipt", "committed"),
-        Stage::NotCommitted => ("call", "not committed, so it has had no effect"),
-        Stage::Finished => ("step", "finished"),
-        Stage::InDoubt => ("step", "may have taken effect"),
-        Stage::Unsent => ("step", "not sent"),
-        Stage::Settled => ("step", "settled; if an attempt has run since then, this result has the wrong type"),
-        Stage::Retracted => ("step", "retracted, so the next attempt calls it again"),
-    };
-    let state =
-        if entry.is_void { &format!("{state}, but its result is void, so every call of it fails") } else { state };
-    let mut lines = vec![(label, format!("{}: {state}", word(&entry.name)))];
-    if entry.stage == Stage::InDoubt {
-        lines.extend(began(entry).map(|time| ("  began", time)));
-        lines.push(("  key", format!("{} (for its gateway; `stable_key` gives {})", entry.key, entry.stable_key)));
+/// Formats an entry for the STEPS column: its name, and a note unless it is a finished step or a commit.
+fn describe_entry(entry: &Entry) -> String {
+    let name = quote::word(&entry.name);
+    match entry.stage {
+        Stage::Finished | Stage::Committed => name,
+        Stage::InDoubt => match start_time(entry) {
+            Some(time) => format!("{name} (begun {time}, key {})", entry.key),
+            None => format!("{name} (begun, key {})", entry.key),
+        },
+        Stage::Decided => format!("{name} (decided)"),
+        Stage::NotCommitted => format!("{name} (not committed)"),
+        Stage::Unsent => format!("{name} (not sent)"),
+        Stage::Settled => format!("{name} (settled)"),
+        Stage::Retracted => format!("{name} (retracted)"),
     }
-    lines
 }
 
-/// Describes the steps at this stage, so that they can be looked up at their gateways.
-pub(crate) fn steps_at(stage: Stage, entries: Option<&[Entry]>) -> Value {
-    let describe = |entry: &Entry| {
-        let Entry { name, key, stable_key, .. } = entry;
-        json!({ "name": name, "began": began(entry), "key": key, "stable_key": stable_key })
-    };
-    entries.map_or(Value::Null, |all| all.iter().filter(|entry| entry.stage == stage).map(describe).collect())
+/// Formats a step or a receipt as a JSON object, without its result.
+pub(crate) fn step_document(step: &StoredStep) -> Value {
+    json!({ "name": step.name(), "is_finished": step.is_finished() })
 }
 
-/// Returns the step's start time in UTC, in RFC 3339 format. A damaged record may have a time outside that format's
-/// range.
-fn began(entry: &Entry) -> Option<String> {
+/// Returns a JSON array of the entries at one stage, with the keys by which an operator finds them at a gateway.
+///
+/// Returns `null` if the entries cannot be read.
+pub(crate) fn entries_at_stage(entries: Option<&[Entry]>, stage: Stage) -> Value {
+    let Some(entries) = entries else { return Value::Null };
+    entries.iter().filter(|entry| entry.stage == stage).map(entry_document).collect()
+}
+
+fn entry_document(entry: &Entry) -> Value {
+    json!({ "name": entry.name, "began": start_time(entry), "key": entry.key, "stable_key": entry.stable_key })
+}
+
+/// Returns a step's start time in UTC, in RFC 3339 format, if the record has that time.
+pub(crate) fn start_time(entry: &Entry) -> Option<String> {
+    let time = humantime::format_rfc3339_seconds(entry.began?);
+
+    // A damaged record may have a time outside the range of the format, for which `to_string` would panic.
     let mut text = String::new();
-    write!(text, "{}", humantime::format_rfc3339_seconds(entry.began?)).ok().map(|()| text)
+    write!(text, "{time}").ok()?;
+    Some(text)
 }

@@ -1,32 +1,38 @@
 //! The `idempotency` CLI, with which operators inspect, reconcile, erase and purge records.
+//!
+//! [`options`] defines the commands, and [`run`] calls the function of the chosen one. A command opens the [`store`],
+//! prints its results through an [`Output`], and returns a [`Failure`] to set the exit code. A command that changes a
+//! key first checks its record and asks for confirmation, and then leaves the write to the library's
+//! `IdempotencyLayer`. The [glossary](../../../ARCHITECTURE.md#glossary) defines the terms.
 
 mod apply;
-mod comparison;
+mod change;
 mod confirm;
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 mod connect;
 mod details;
-mod dry_run;
 #[cfg(feature = "encryption")]
 mod encryption;
+mod encryption_check;
 mod failure;
-mod findings;
 mod forget;
 mod half_done;
 mod interrupt;
+mod list;
 mod maintain;
 mod options;
-mod outcome;
 mod output;
 mod progress;
 mod quote;
-mod read;
-mod response_json;
+mod raw_json;
+mod records;
+mod response;
 mod resume;
-mod sealing;
 mod settle;
+mod show;
 mod stats;
 mod store;
+mod summary;
 mod work;
 
 use std::process::ExitCode;
@@ -44,33 +50,38 @@ fn main() -> ExitCode {
         Ok(options) => options,
         Err(error) => return failure::report_usage(&error),
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let outcome = match runtime {
+
+    let result = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime.block_on(run(&options)),
         Err(error) => Err(error.into()),
     };
-    outcome.map_or_else(Failure::report, |()| ExitCode::SUCCESS)
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => failure.report(),
+    }
 }
 
+/// Runs the chosen command, and flushes its output.
 async fn run(options: &Options) -> Result<(), Failure> {
     let output = &mut Output::new(options.json);
     match &options.command {
-        Command::Migrate(tables) => maintain::migrate(options, tables.receipts, output).await?,
-        Command::Schema(tables) => maintain::schema(options, tables.receipts, output).await?,
-        Command::List(listing) => read::list(options, listing, output).await?,
-        Command::Stats(selection) => stats::stats(options, selection, output).await?,
-        Command::Show(selection) => read::show(options, selection, output).await?,
-        Command::SettleStep(settlement) => resume::settle_step(options, settlement, output).await?,
-        Command::RetractStep(step) => resume::retract_step(options, step, output).await?,
-        Command::Resume(key) => resume::resume(options, key, output).await?,
-        Command::Apply(findings) => apply::apply(options, findings, output).await?,
-        Command::Settle(settlement) => settle::settle(options, settlement, output).await?,
-        Command::Release(release) => settle::release(options, release, output).await?,
-        Command::Erase(erasure) => forget::erase(options, erasure, output).await?,
-        Command::Forget(forgetting) => forget::forget(options, forgetting, output).await?,
+        Command::Migrate(args) => maintain::migrate(options, args, output).await?,
+        Command::Schema(args) => maintain::schema(options, args, output)?,
+        Command::List(args) => list::list(options, args, output).await?,
+        Command::Stats(args) => stats::stats(options, args, output).await?,
+        Command::Show(args) => show::show(options, args, output).await?,
+        Command::SettleStep(args) => resume::settle_step(options, args, output).await?,
+        Command::RetractStep(args) => resume::retract_step(options, args, output).await?,
+        Command::Resume(args) => resume::resume(options, args, output).await?,
+        Command::Apply(args) => apply::apply(options, args, output).await?,
+        Command::Settle(args) => settle::settle(options, args, output).await?,
+        Command::Release(args) => settle::release(options, args, output).await?,
+        Command::Erase(args) => forget::erase(options, args, output).await?,
+        Command::Forget(args) => forget::forget(options, args, output).await?,
         Command::Purge => maintain::purge(options, output).await?,
     }
     output.flush()?;
+
     if interrupt::is_requested() {
         return Err(Failure::Interrupted("interrupted, but the command has finished".to_owned()));
     }

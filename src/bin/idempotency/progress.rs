@@ -1,4 +1,7 @@
 //! Shows on standard error that a long command is still working.
+//!
+//! `list`, `stats` and `apply` can need several store calls for each key. They count those keys here, and supply the
+//! text of the progress line.
 
 use std::{
     fmt::Display,
@@ -7,24 +10,31 @@ use std::{
 
 use crate::output::print_error;
 
-/// Progress is shown after this many keys, or after this time.
-const KEYS: usize = 500;
-const PAUSE: Duration = Duration::from_secs(5);
+/// A progress line is due after this many keys.
+const KEYS_PER_LINE: usize = 500;
 
+/// A progress line is due after this time, however few keys were counted.
+const TIME_PER_LINE: Duration = Duration::from_secs(5);
+
+/// The work that a command has done since its last progress line.
 pub(crate) struct Progress {
     keys: usize,
-    shown_at: Instant,
+    since: Instant,
 }
 
 impl Progress {
     pub(crate) fn start() -> Self {
-        Self { keys: 0, shown_at: Instant::now() }
+        Self { keys: 0, since: Instant::now() }
     }
 
-    /// Counts the keys that have needed their own store calls, and prints what is `done` if that is due.
-    pub(crate) fn add(&mut self, keys: usize, done: impl Display) {
-        self.keys += keys;
-        if self.keys >= KEYS || self.shown_at.elapsed() >= PAUSE {
+    /// Counts a key that needs store calls of its own.
+    pub(crate) fn count_key(&mut self) {
+        self.keys += 1;
+    }
+
+    /// Prints what the command has `done` so far, if enough keys or enough time have passed since the last line.
+    pub(crate) fn print_if_due(&mut self, done: impl Display) {
+        if self.keys >= KEYS_PER_LINE || self.since.elapsed() >= TIME_PER_LINE {
             print_error(format_args!("so far {done}"));
             *self = Self::start();
         }

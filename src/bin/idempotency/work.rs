@@ -1,93 +1,109 @@
-//! Finds the steps and commits that `settle` or `release` would erase, for these commands and for `apply`.
+//! Finds the [steps and commits](../../../ARCHITECTURE.md#glossary) that settling or releasing a key would erase.
+//!
+//! After `settle`, the rest of the handler never runs, and after `release`, a retry repeats the steps. So these
+//! commands and `apply` reject a key with such work, unless the operator explicitly allows its erasure.
+
+use std::fmt;
 
 use tower_idempotency::{
     Settled,
-    listing::{self, Entry, Outlook, Stage},
+    listing::{self, Outlook, Stage},
     store::{Inspect, Record, RecordId},
 };
 
-use crate::{
-    failure::{Failure, refused},
-    quote::word,
-    read::stored_receipts,
-    settle::unchanged,
-};
+use crate::{failure::Failure, quote, records};
 
-const KEEP_STEPS: &str = "Use `settle-step`, `retract-step` or `resume` to let the handler finish";
+const KEEP_STEPS_ADVICE: &str = "Use `settle-step`, `retract-step` or `resume` to let the handler finish";
 
-/// How an operator ends a key.
+/// How an operator ends a key without letting its handler finish.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Ending {
+    /// The key gets a final response.
     Settle,
+    /// The record is removed, so the next retry runs as attempt 1.
     Release,
 }
 
-/// Work that an ending erases.
-pub(crate) enum Work {
-    /// The names and stages of the steps.
-    Steps(String),
+/// The work that an [`Ending`] would erase. It displays as a noun phrase for messages.
+pub(crate) enum ErasedWork {
+    /// Steps or commits that may have taken effect, each described by its name and its stage.
+    Steps(Vec<String>),
+    /// The step list or a receipt is encrypted or damaged.
     Unreadable,
-    /// A stored error has replaced the list of steps, if there was one.
+    /// A stored error has replaced the step list, if there was one.
     Hidden,
 }
 
 impl Ending {
-    /// Returns the work that this ending erases, if there is any.
-    pub(crate) async fn erases(
+    /// Returns the work that this ending would erase from a record, if there is any.
+    ///
+    /// Fails for the release of a record with a receipt, which no flag allows.
+    pub(crate) async fn erased_work(
         self,
         store: &dyn Inspect,
         id: &RecordId,
         record: &Record,
-    ) -> Result<Option<Work>, Failure> {
+    ) -> Result<Option<ErasedWork>, Failure> {
         if listing::has_server_error(record) {
-            return Ok((self == Self::Release && listing::may_hide_steps(record)).then_some(Work::Hidden));
+            let may_repeat_steps = self == Self::Release && listing::may_hide_steps(record);
+            return Ok(may_repeat_steps.then_some(ErasedWork::Hidden));
         }
-        let receipts = stored_receipts(store, id, record).await?;
+
+        let receipts = records::receipts(store, id, record).await?;
         if self == Self::Release && !receipts.is_empty() {
-            return Err(unchanged(id, Settled::HasReceipt));
+            return Err(records::unchanged(id, Settled::HasReceipt));
         }
+
         let Ok(entries) = listing::entries(id, record, &receipts) else {
-            return Ok((!listing::has_empty_list(record) || !receipts.is_empty()).then_some(Work::Unreadable));
+            let may_have_work = !listing::has_empty_list(record) || !receipts.is_empty();
+            return Ok(may_have_work.then_some(ErasedWork::Unreadable));
         };
+
         // The application's own tables show a commit, so settling loses nothing unless a recovery would continue it.
-        let keeps_commits = self == Self::Settle && !Outlook::of(id, record, &receipts, true).recovery;
-        let describe = |entry: &Entry| match entry.stage {
-            Stage::Decided | Stage::NotCommitted | Stage::Unsent | Stage::Retracted => None,
-            Stage::Committed if keeps_commits => None,
-            Stage::InDoubt => Some(format!("{} (begun)", word(&entry.name))),
-            Stage::Committed | Stage::Finished | Stage::Settled => Some(format!("{} (finished)", word(&entry.name))),
-        };
-        let steps = Vec::from_iter(entries.iter().filter_map(describe));
-        Ok((!steps.is_empty()).then(|| Work::Steps(steps.join(", "))))
+        let has_work = true;
+        let ignores_commits = self == Self::Settle && !Outlook::of(id, record, &receipts, has_work).recovery;
+
+        let mut steps = Vec::new();
+        for entry in &entries {
+            let stage = match entry.stage {
+                Stage::Decided | Stage::NotCommitted | Stage::Unsent | Stage::Retracted => continue,
+                Stage::Committed if ignores_commits => continue,
+                Stage::InDoubt => "begun",
+                Stage::Committed | Stage::Finished | Stage::Settled => "finished",
+            };
+            steps.push(format!("{} ({stage})", quote::word(&entry.name)));
+        }
+        if steps.is_empty() { Ok(None) } else { Ok(Some(ErasedWork::Steps(steps))) }
     }
 
-    /// Returns the failure for an ending that lacks the `permission` to erase this work.
-    pub(crate) fn refusal(self, work: &Work, permission: &str) -> Failure {
-        refused(match (self, work) {
-            (_, Work::Hidden) => format!(
+    /// Returns the failure for an ending that would erase `work` without permission.
+    ///
+    /// `permission` is the flag or the JSON field that the operator would have to add.
+    pub(crate) fn rejection(self, work: &ErasedWork, permission: &str) -> Failure {
+        let reason = match (self, work) {
+            (_, ErasedWork::Hidden) => format!(
                 "the request may have had steps or commits, which its stored error does not show, and which a retry \
                  would repeat. Settle the key instead. Only if it had none, or you have undone them, add {permission}"
             ),
             (Self::Settle, _) => format!(
-                "settling the key would erase {}, and the rest of the handler would never run. {KEEP_STEPS}. Only if \
-                 you have finished the work manually, add {permission}",
-                work.name()
+                "settling the key would erase {work}, and the rest of the handler would never run. \
+                 {KEEP_STEPS_ADVICE}. Only if you have finished the work manually, add {permission}"
             ),
             (Self::Release, _) => format!(
-                "releasing the key would erase {}, and a retry would repeat them. {KEEP_STEPS}. Only if they had no \
-                 side effects, or you have undone those, add {permission}",
-                work.name()
+                "releasing the key would erase {work}, and a retry would repeat them. {KEEP_STEPS_ADVICE}. Only if \
+                 they had no side effects, or you have undone those, add {permission}"
             ),
-        })
+        };
+        Failure::rejected(reason)
     }
 }
 
-impl Work {
-    pub(crate) fn name(&self) -> String {
+impl fmt::Display for ErasedWork {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Steps(steps) => format!("the steps {steps}"),
-            Self::Unreadable => "steps that cannot be read".to_owned(),
-            Self::Hidden => "any steps and commits that the request had".to_owned(),
+            Self::Steps(steps) => write!(f, "the steps {}", steps.join(", ")),
+            Self::Unreadable => f.write_str("steps that cannot be read"),
+            Self::Hidden => f.write_str("any steps and commits that the request had"),
         }
     }
 }
