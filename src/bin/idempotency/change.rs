@@ -18,8 +18,8 @@ use crate::{failure::Failure, quote, records};
 const UNRECORDED_STEP_WARNING: &str = "if a version before 0.2 has left this key, a later step may have begun without \
     being recorded, and the next attempt would repeat it";
 
-/// The advice for work that no attempt will finish. A later attempt would repeat any manual writes, so the advice leads
-/// to the section of the runbook that ends the key.
+/// The advice for work that an operator may have to finish manually. A later attempt would repeat those manual writes,
+/// so the advice leads to the section of the runbook that ends the key.
 const MANUAL_WORK_ADVICE: &str = "read \"Before you settle or release a key\" in docs/reconciling.md, because work \
     that you do manually is safe only together with `settle`";
 
@@ -38,7 +38,8 @@ pub(crate) enum Change {
 pub(crate) enum SecondResult {
     /// The new result replaces the old one, because repeating `settle-step` is the documented way to correct a result.
     Correction,
-    /// The new result is rejected. In a file of findings, it is a mistake, such as a join with two rows for one key.
+    /// The new result is rejected, unless an attempt has run since and could not use the old one. In a file of
+    /// findings, a second result is a mistake, such as a join with two rows for one key.
     Contradiction,
 }
 
@@ -211,7 +212,9 @@ impl<'a> CheckedChange<'a> {
     }
 }
 
-/// Fails if the operator's lookup is outdated. Returns a warning if the change replaces an earlier finding.
+/// Fails if the operator's lookup is outdated, or has only an attempt number instead of an attempt ID.
+///
+/// Returns a warning if the change replaces an earlier finding.
 fn check_lookup(
     looked_up: LookedUp,
     record: &Record,

@@ -111,6 +111,7 @@ pub(crate) mod mysql {
     /// Returns the message for a login that the server has rejected for a known reason.
     fn explain_rejection(error: &sqlx::Error, server: &str, user: &str, database: &str) -> Option<String> {
         let error = error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>()?;
+        // The suggested statement does not quote the name, so it is offered only for a plain one.
         let is_plain_identifier = database.chars().all(|character| character.is_alphanumeric() || character == '_');
 
         match error.number() {

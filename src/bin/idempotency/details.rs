@@ -34,6 +34,8 @@ impl<'a> DetailsReader<'a> {
     }
 
     /// Corrects the expiry in a record's summary, and returns the record's attempt ID. A record in flight has none.
+    ///
+    /// Without a successful lookup, the expiry stays as it was listed, and the attempt ID comes from the summary.
     pub(crate) async fn refine(&mut self, summary: &mut Summary) -> Option<LookedUp> {
         if !matches!(summary.phase, Phase::Abandoned { .. }) {
             return LookedUp::listed(summary);
@@ -52,14 +54,21 @@ impl<'a> DetailsReader<'a> {
             }
         }
 
+        self.warn_of_unchecked_expiry(summary);
+        LookedUp::listed(summary)
+    }
+
+    /// Warns once that a record which could not be looked up may expire sooner than its summary says.
+    fn warn_of_unchecked_expiry(&mut self, summary: &Summary) {
         let may_expire_sooner = listing::expiry_without_work(summary) != summary.expires_in;
         if may_expire_sooner && !self.has_warned {
             self.has_warned = true;
             print_error("warning: a lookup has failed, so abandoned keys may expire sooner than this list shows");
         }
-        LookedUp::listed(summary)
     }
 
+    /// Reads the details of an abandoned record.
+    ///
     /// Returns `None` if the record has changed since it was listed, is damaged, or has an unknown scope.
     async fn look_up(&self, summary: &Summary) -> Result<Option<Details>, Failure> {
         let Some(id) = records::listed_id(summary, self.filter) else { return Ok(None) };

@@ -21,6 +21,8 @@ use crate::{
 
 /// A check for a single record samples only one page, so that its cost does not grow with the store.
 const ONE_PAGE: usize = 1;
+
+/// A check for a whole scope reads pages until it has enough samples.
 const ALL_PAGES: usize = usize::MAX;
 
 /// The size of the page in which [`looks_different`] looks for another response of the same scope.
@@ -58,20 +60,14 @@ pub(crate) async fn check_record(backend: &Backend, id: &RecordId) -> Result<(),
         return check_samples(backend, &samples).await;
     }
 
-    // The record is the only evidence. Unless it is empty, it contradicts the CLI's keys.
-    let cli_encrypts = backend.with_first_key.is_some();
-    if contents.is_empty() {
-        if cli_encrypts {
-            print_error("warning: the store has no data to verify that the service uses this encryption key");
-        }
-        Ok(())
-    } else if !cli_encrypts {
-        Err(Failure::usage(MISSING_KEY))
-    } else if count_encrypted(&contents) == 0 {
-        Err(Failure::usage(NEEDLESS_KEY))
-    } else {
-        Err(Failure::usage(WRONG_FIRST_KEY))
+    // The store has no responses, so the record is the only evidence.
+    if !contents.is_empty() {
+        return Err(explain_mismatch(backend, &contents));
     }
+    if backend.encrypts() {
+        print_error("warning: the store has no data to verify that the service uses this encryption key");
+    }
+    Ok(())
 }
 
 /// Fails if the service may be unable to read what the CLI writes to the records of a whole scope.
@@ -117,8 +113,7 @@ pub(crate) async fn looks_different(backend: &Backend, id: &RecordId) -> Result<
         }
     }
 
-    let cli_encrypts = backend.with_first_key.is_some();
-    Ok(contents.iter().any(|item| item.is_sealed() != cli_encrypts))
+    Ok(contents.iter().any(|part| part.is_sealed() != backend.encrypts()))
 }
 
 /// Returns whether the stored `contents` of a record prove that the service writes as the CLI does.
@@ -131,11 +126,23 @@ async fn record_matches_cli(backend: &Backend, id: &RecordId, contents: &[Stored
         return Ok(false);
     }
 
-    // The service has used the first key if that key decrypts any part of the record.
+    // The service has used the first key if that key decrypts any part of the record. Steps and receipts that it cannot
+    // decrypt are returned encrypted.
     match read_contents(with_first_key, id).await {
         Ok(decrypted) => Ok(count_encrypted(&decrypted) < encrypted),
         Err(error) if error.is_damaged() => Ok(false),
         Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the failure for a record whose stored `contents` are not written as the CLI would write them.
+fn explain_mismatch(backend: &Backend, contents: &[StoredResponse]) -> Failure {
+    if !backend.encrypts() {
+        Failure::usage(MISSING_KEY)
+    } else if count_encrypted(contents) == 0 {
+        Failure::usage(NEEDLESS_KEY)
+    } else {
+        Failure::usage(WRONG_FIRST_KEY)
     }
 }
 
@@ -162,7 +169,9 @@ async fn check_samples(backend: &Backend, samples: &[Sample]) -> Result<(), Fail
     }
 }
 
-/// Succeeds as soon as the CLI's first key decrypts one of the samples. Otherwise returns the last error, if any.
+/// Checks that the CLI's first key decrypts at least one of the encrypted samples.
+///
+/// If it decrypts none, this fails with the last error, unless all their records have disappeared in the meantime.
 async fn check_first_key(backend: &Backend, with_first_key: &dyn Inspect, samples: &[Sample]) -> Result<(), Failure> {
     let mut result = Ok(());
     for sample in samples.iter().filter(|sample| is_encrypted(sample)) {
@@ -193,8 +202,9 @@ async fn read_contents(store: &dyn Inspect, id: &RecordId) -> Result<Vec<StoredR
     Ok(contents)
 }
 
+/// Counts the parts of a record that are encrypted, which the library calls "sealed".
 fn count_encrypted(contents: &[StoredResponse]) -> usize {
-    contents.iter().filter(|item| item.is_sealed()).count()
+    contents.iter().filter(|part| part.is_sealed()).count()
 }
 
 fn is_encrypted(sample: &Sample) -> bool {

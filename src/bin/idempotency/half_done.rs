@@ -1,7 +1,8 @@
 //! Finds out why an abandoned record needs an operator, and describes its steps and commits.
 //!
-//! Such a record is either [blocked](../../../ARCHITECTURE.md#glossary) or "half done", which is the CLI's word for
-//! partially completed or stuck. `stats` counts the results of [`Diagnosis::look_up`], and `list` prints them.
+//! A record needs one if it is [blocked](../../../ARCHITECTURE.md#glossary) or "half done", which is the CLI's word for
+//! partially completed or stuck. `stats` counts the results of [`Diagnosis::look_up`], and `list` prints them. `show`
+//! shares the formats for steps.
 
 use std::fmt::Write;
 
@@ -63,12 +64,14 @@ impl Diagnosis {
         Self { blocked: None, half_done: Some(half_done) }
     }
 
+    /// Diagnoses an abandoned record that has been read, together with its receipts.
     fn of(id: &RecordId, summary: &Summary, record: &Record, stored_receipts: &[StoredResponse]) -> Self {
         let attempt_id = LookedUp::of(record);
         let stuck_reason = listing::stuck(summary);
         let entries = listing::entries(id, record, stored_receipts).ok();
         let has_work = match &entries {
             Some(entries) => entries.iter().any(|entry| !entry.stage.is_harmless()),
+            // Even an encrypted step list shows whether it is empty.
             None => !listing::has_empty_list(record) || !stored_receipts.is_empty(),
         };
 

@@ -4,7 +4,7 @@
 //! so each abandoned record costs further store calls. A [`Diagnosis`] makes those calls for `--blocked` and
 //! `--half-done`, and a [`DetailsReader`] for any other list.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, io};
 
 use serde_json::Value;
 use tower_idempotency::{
@@ -29,8 +29,11 @@ use crate::{
 #[derive(Clone, Copy, PartialEq)]
 enum Mode {
     All,
+    /// Abandoned keys without work whose retries are rejected.
     Blocked,
+    /// Abandoned keys whose work is partially completed, and stuck keys.
     HalfDone,
+    /// Keys that are completed with a 5xx status or 408.
     ServerErrors,
 }
 
@@ -41,7 +44,7 @@ struct Lister<'a> {
     mode: Mode,
     /// Whether the pages come from the index of a SQL store. Such pages overlap.
     uses_index: bool,
-    /// The records that the index has returned so far.
+    /// The records that the index has returned so far, so that none is printed twice.
     seen: HashSet<(Scope, IdempotencyKey)>,
     details: DetailsReader<'a>,
     progress: Progress,
@@ -141,6 +144,7 @@ pub(crate) fn selection_filter(selection: &Selection, backend: &Backend) -> Resu
 }
 
 impl Lister<'_> {
+    /// Reads all pages from the store, and prints their records.
     async fn print_pages(&mut self, output: &mut Output) -> Result<(), Failure> {
         let mut cursor = None;
         loop {
@@ -149,6 +153,7 @@ impl Lister<'_> {
             for summary in page.records {
                 self.print_record(summary, output).await?;
             }
+
             // The reader gets each page at once, and a closed pipe ends the list here.
             output.flush()?;
 
@@ -161,7 +166,7 @@ impl Lister<'_> {
     }
 
     /// Prints a record if it belongs in the list.
-    async fn print_record(&mut self, summary: Summary, output: &mut Output) -> Result<(), Failure> {
+    async fn print_record(&mut self, mut summary: Summary, output: &mut Output) -> Result<(), Failure> {
         if self.mode == Mode::ServerErrors && !is_server_error(&summary) {
             return Ok(());
         }
@@ -174,12 +179,54 @@ impl Lister<'_> {
             }
         }
 
+        // Only an abandoned record needs store calls of its own.
         if is_abandoned(&summary) {
             self.progress.count_key();
         }
         self.print_progress();
 
-        let Some(line) = self.describe(summary).await? else { return Ok(()) };
+        let lists_only_abandoned = matches!(self.mode, Mode::Blocked | Mode::HalfDone);
+        if lists_only_abandoned && !is_abandoned(&summary) {
+            let was_interrupted = summary.attempt > 1;
+            if was_interrupted {
+                self.rerunning += 1;
+            }
+            return Ok(());
+        }
+
+        let line = match self.mode {
+            Mode::All | Mode::ServerErrors => {
+                let attempt_id = self.details.refine(&mut summary).await;
+                Some(Line::new(&summary, attempt_id))
+            }
+            Mode::Blocked => self.line_if_blocked(summary).await?,
+            Mode::HalfDone => self.line_if_half_done(&summary).await?,
+        };
+        if let Some(line) = line {
+            self.print_line(&line, output)?;
+        }
+        Ok(())
+    }
+
+    /// Looks up an abandoned record, and returns its line if its key is blocked.
+    async fn line_if_blocked(&self, mut summary: Summary) -> Result<Option<Line>, Failure> {
+        let diagnosis = Diagnosis::look_up(self.store, &summary, self.filter).await?;
+        let Some(attempt_id) = diagnosis.blocked else { return Ok(None) };
+
+        // A blocked key has no work, so the recovery scan may delete it before its stored expiry.
+        summary.expires_in = listing::expiry_without_work(&summary);
+        Ok(Some(Line::new(&summary, Some(attempt_id))))
+    }
+
+    /// Looks up an abandoned record, and returns its line with the steps if the record is half done.
+    async fn line_if_half_done(&self, summary: &Summary) -> Result<Option<Line>, Failure> {
+        let diagnosis = Diagnosis::look_up(self.store, summary, self.filter).await?;
+        let Some(half_done) = diagnosis.half_done else { return Ok(None) };
+        Ok(Some(Line { text: half_done.row(summary), document: half_done.document(summary) }))
+    }
+
+    /// Prints the line of a record. In a table, the column headings precede the first line.
+    fn print_line(&mut self, line: &Line, output: &mut Output) -> io::Result<()> {
         if self.printed == 0 && !output.is_json() {
             let heading = if self.mode == Mode::HalfDone { HalfDone::heading() } else { summary::heading() };
             output.print_line(&heading)?;
@@ -187,32 +234,6 @@ impl Lister<'_> {
         output.print(&line.text, &line.document)?;
         self.printed += 1;
         Ok(())
-    }
-
-    /// Returns the line for a record, or `None` if the mode asks for a problem that the record does not have.
-    async fn describe(&mut self, mut summary: Summary) -> Result<Option<Line>, Failure> {
-        if matches!(self.mode, Mode::All | Mode::ServerErrors) {
-            let attempt_id = self.details.refine(&mut summary).await;
-            return Ok(Some(Line::new(&summary, attempt_id)));
-        }
-
-        if !is_abandoned(&summary) {
-            if summary.attempt > 1 {
-                self.rerunning += 1;
-            }
-            return Ok(None);
-        }
-
-        let diagnosis = Diagnosis::look_up(self.store, &summary, self.filter).await?;
-        if self.mode == Mode::HalfDone {
-            let Some(half_done) = diagnosis.half_done else { return Ok(None) };
-            return Ok(Some(Line { text: half_done.row(&summary), document: half_done.document(&summary) }));
-        }
-
-        let Some(attempt_id) = diagnosis.blocked else { return Ok(None) };
-        // A blocked key has no work, so the recovery scan may delete it before its stored expiry.
-        summary.expires_in = listing::expiry_without_work(&summary);
-        Ok(Some(Line::new(&summary, Some(attempt_id))))
     }
 
     fn print_progress(&mut self) {

@@ -6,7 +6,7 @@
 use http::HeaderValue;
 use tower_idempotency::{IdempotencyKey, KeySyntax, Scope};
 
-/// The length of the longest key that a store accepts.
+/// The length of the longest key that a service can be configured to accept.
 const MAX_KEY_LENGTH: usize = 1024;
 
 /// Formats a key as one shell word, which [`parse_key`] reads back as the same key.

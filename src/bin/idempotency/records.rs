@@ -1,8 +1,8 @@
 //! Reads [records](../../../ARCHITECTURE.md#glossary) for the commands, and checks that a command may change them.
 //!
 //! An operator lists a key, finds out what its request did, and then passes the listed attempt ID to a command. A retry
-//! can run at any time in between, and acting on the outdated finding could cause a second charge. The `expect_*`
-//! functions detect that, and fail with a message that says what to do instead.
+//! can run at any time in between, and acting on the outdated finding could cause a second charge. So each command
+//! checks the record's state and attempt with the `expect_*` functions, whose failures say what to do instead.
 
 use tower_idempotency::{
     Settled, StoredResponse,
@@ -26,7 +26,7 @@ pub(crate) struct Sample {
 
 /// Reads a record, and fails if the key has none.
 pub(crate) async fn find(store: &dyn Inspect, id: &RecordId) -> Result<Record, Failure> {
-    store.lookup(id).await?.ok_or_else(|| absent(id))
+    store.lookup(id).await?.ok_or_else(|| no_record(id))
 }
 
 /// Reads the summary of one record. Unlike the record, its summary shows the expiry and whether the key is stuck.
@@ -104,13 +104,13 @@ pub(crate) async fn sample_responses(
 pub(crate) fn expect_abandoned(id: &RecordId, record: &Record) -> Result<(), Failure> {
     match record.state {
         State::Abandoned { .. } => Ok(()),
-        State::Completed(_) => Err(unchanged(id, Settled::Completed)),
-        State::InFlight { .. } => Err(unchanged(id, Settled::InFlight)),
+        State::Completed(_) => Err(cannot_change(id, Settled::Completed)),
+        State::InFlight { .. } => Err(cannot_change(id, Settled::InFlight)),
     }
 }
 
-/// Fails unless the record is abandoned or has a stored server error. Only those can be settled or released.
-pub(crate) fn expect_unresolved(id: &RecordId, record: &Record) -> Result<(), Failure> {
+/// Fails unless the record is abandoned or has a stored server error. No other can be settled or released.
+pub(crate) fn expect_abandoned_or_server_error(id: &RecordId, record: &Record) -> Result<(), Failure> {
     if listing::has_server_error(record) {
         return Ok(());
     }
@@ -133,6 +133,7 @@ pub(crate) fn expect_attempt_id(attempt: Option<LookedUp>) -> Result<(), Failure
 
 /// Fails if any part of the request may have run since the attempt that the operator has looked up.
 pub(crate) fn expect_no_run_since(attempt: LookedUp, record: &Record) -> Result<(), Failure> {
+    // Without a step's name, the check covers the whole request.
     let step = None;
     let is_retraction = false;
     attempt.check(record, step, is_retraction).map_err(Failure::rejected)
@@ -142,7 +143,7 @@ pub(crate) fn expect_no_run_since(attempt: LookedUp, record: &Record) -> Result<
 ///
 /// A retry may have run and been interrupted while the prompt was open, and nobody has checked what that retry did.
 pub(crate) async fn expect_unchanged(store: &dyn Inspect, id: &RecordId, confirmed: &Record) -> Result<(), Failure> {
-    // The write that replaces a stored error makes this check itself.
+    // The write that replaces or removes a stored error makes this check itself.
     if listing::has_server_error(confirmed) {
         return Ok(());
     }
@@ -162,15 +163,15 @@ pub(crate) async fn expect_unchanged(store: &dyn Inspect, id: &RecordId, confirm
 pub(crate) fn expect_done(id: &RecordId, result: Result<Settled, StoreError>) -> Result<(), Failure> {
     match result.map_err(Failure::from_write_error)? {
         Settled::Done => Ok(()),
-        obstacle => Err(unchanged(id, obstacle)),
+        obstacle => Err(cannot_change(id, obstacle)),
     }
 }
 
 /// Returns the failure for a record that cannot be settled, released or resumed because of `obstacle`.
-pub(crate) fn unchanged(id: &RecordId, obstacle: Settled) -> Failure {
+pub(crate) fn cannot_change(id: &RecordId, obstacle: Settled) -> Failure {
     let key = quote::key(id.key());
     match obstacle {
-        Settled::Absent => absent(id),
+        Settled::Absent => no_record(id),
         Settled::HasReceipt => Failure::Unchanged(format!(
             "the key {key} was not released, because it has the receipt of a committed transaction. Use `resume` to \
              let a retry or a recovery finish the work"
@@ -187,7 +188,7 @@ pub(crate) fn unchanged(id: &RecordId, obstacle: Settled) -> Failure {
 }
 
 /// Returns the failure for a key without a record. The message points out likely mistakes with `--scope`.
-pub(crate) fn absent(id: &RecordId) -> Failure {
+pub(crate) fn no_record(id: &RecordId) -> Failure {
     let in_scope = match id.scope().as_str() {
         "" => "without a scope; `idempotency list` shows the scopes, and --scope selects one".to_owned(),
         "-" => "in the scope \"-\"; if `list` shows the scope as -, omit --scope".to_owned(),

@@ -39,6 +39,11 @@ const ONCE_FINGERPRINT: [u8; 32] = [0; 32];
 const FINAL_ERROR_WARNING: &str = "this error becomes the final response, so no retry will finish the work, and a \
     client that sends a new key will repeat any side effects";
 
+const NOT_JSON_WARNING: &str = "the body is not JSON, so Once could not read it as a result";
+
+const SCOPE_OF_ONCE: &str =
+    "the other keys of this scope look like those of Once (if they are not, add a content-type with --header)";
+
 /// Builds the response that the arguments of `settle` describe.
 pub(crate) fn from_args(args: &SettleArgs) -> Result<Response<Bytes>, Failure> {
     let body = match &args.result {
@@ -131,15 +136,8 @@ pub(crate) async fn check_response(
     record: &Record,
     response: &Response<Bytes>,
 ) -> Result<Option<&'static str>, Failure> {
-    let is_error = response.status().as_u16() >= 400;
-
     if record.fingerprint.as_bytes() == &ONCE_FINGERPRINT {
-        if is_error {
-            return Err(Failure::usage(
-                "the key belongs to Once, which would treat this error as a successful result; use --result",
-            ));
-        }
-        parse_json(response.body()).map_err(|error| not_json("the key belongs to Once", &error))?;
+        check_once_result(response)?;
         return Ok(None);
     }
 
@@ -152,15 +150,28 @@ pub(crate) async fn check_response(
         let may_be_for_once = response.status() == StatusCode::OK && !response.headers().contains_key(CONTENT_TYPE);
         if may_be_for_once {
             if scope_belongs_to_once(store, id).await? {
-                let reason = "the other keys of this scope look like those of Once (if they are not, add a \
-                    content-type with --header)";
-                return Err(not_json(reason, &error));
+                return Err(not_json(SCOPE_OF_ONCE, &error));
             }
-            return Ok(Some("the body is not JSON, so Once could not read it as a result"));
+            return Ok(Some(NOT_JSON_WARNING));
         }
     }
 
-    Ok(is_error.then_some(FINAL_ERROR_WARNING))
+    Ok(is_error(response).then_some(FINAL_ERROR_WARNING))
+}
+
+/// Fails unless `Once` can read a response as the result of its work.
+fn check_once_result(response: &Response<Bytes>) -> Result<(), Failure> {
+    if is_error(response) {
+        return Err(Failure::usage(
+            "the key belongs to Once, which would treat this error as a successful result; use --result",
+        ));
+    }
+    parse_json(response.body()).map_err(|error| not_json("the key belongs to Once", &error))?;
+    Ok(())
+}
+
+fn is_error(response: &Response<Bytes>) -> bool {
+    response.status().as_u16() >= 400
 }
 
 /// Returns whether the headers of a response declare that its body parses as JSON in UTF-8.
@@ -185,7 +196,7 @@ fn is_declared_json(response: &Response<Bytes>) -> bool {
     is_json_type && (is_utf8 || is_ascii)
 }
 
-/// Returns whether the scope of `id` has responses, and all those on its first page look like results of `Once`.
+/// Returns whether the scope of `id` has responses, and a sample of them has only results of `Once`.
 async fn scope_belongs_to_once(store: &dyn Inspect, id: &RecordId) -> Result<bool, Failure> {
     let max_pages = 1;
     let samples = records::sample_responses(store, Filter::new().scope(id.scope().clone()), max_pages).await?;

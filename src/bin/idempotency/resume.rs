@@ -1,5 +1,5 @@
-//! The commands [`settle-step`, `retract-step`](../../../ARCHITECTURE.md#glossary) and `resume`, which let interrupted
-//! work continue.
+//! The commands `settle-step`, `retract-step` and `resume`, which let
+//! [interrupted](../../../ARCHITECTURE.md#glossary) work continue.
 //!
 //! Each command describes a [`Change`] and a question for the operator. [`run`] then checks the change against the
 //! record, asks that question, and makes the change. The handler itself runs later, in a retry or a recovery.

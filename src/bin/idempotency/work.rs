@@ -30,7 +30,7 @@ pub(crate) enum ErasedWork {
     Steps(Vec<String>),
     /// The step list or a receipt is encrypted or damaged.
     Unreadable,
-    /// A stored error has replaced the step list, if there was one.
+    /// The work is unknown, because a stored error has replaced the step list, if there was one.
     Hidden,
 }
 
@@ -51,7 +51,7 @@ impl Ending {
 
         let receipts = records::receipts(store, id, record).await?;
         if self == Self::Release && !receipts.is_empty() {
-            return Err(records::unchanged(id, Settled::HasReceipt));
+            return Err(records::cannot_change(id, Settled::HasReceipt));
         }
 
         let Ok(entries) = listing::entries(id, record, &receipts) else {
@@ -60,6 +60,7 @@ impl Ending {
         };
 
         // The application's own tables show a commit, so settling loses nothing unless a recovery would continue it.
+        // The outlook matters only if there is a commit, which counts as work.
         let has_work = true;
         let ignores_commits = self == Self::Settle && !Outlook::of(id, record, &receipts, has_work).recovery;
 

@@ -101,6 +101,7 @@ impl Finding {
             looked_up: fields.attempt_id()?,
             erase_steps: fields.erase_steps()?,
             action: fields.action()?,
+            // `list` prints `null` for a key that is not stuck, so a value that is no string is not an error.
             stuck_reason: fields.string("stuck").unwrap_or(None),
         })
     }
@@ -193,6 +194,8 @@ impl<'a> Fields<'a> {
         if self.has("step") || self.has("result") {
             return Err(format!("{action} takes no `step` and no `result`"));
         }
+
+        // The first check has shown that "settle" has a response, and that "release" has none.
         match self.get("response") {
             Some(json) => parse_response(json).map(Action::Settle),
             None => Ok(Action::Release),
@@ -218,7 +221,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Returns the name of the step that the action is about.
+    /// Returns the name of the step that the action is about: the field `step`, or else the only unfinished step.
     fn step(&self) -> Result<String, String> {
         if let Some(step) = self.string("step")? {
             return Ok(step);
@@ -230,8 +233,9 @@ impl<'a> Fields<'a> {
     fn only_unfinished_step(&self) -> Option<String> {
         let unfinished = self.get("unfinished")?;
         let [step]: [&RawValue; 1] = serde_json::from_str(unfinished.get()).ok()?;
-        let name = raw_json::members(step.get())?.find(|member| member.name.as_deref() == Some("name"))?;
-        serde_json::from_str(name.value.get()).ok()
+        let mut members = raw_json::members(step.get())?;
+        let step_name = members.find(|member| member.name.as_deref() == Some("name"))?;
+        serde_json::from_str(step_name.value.get()).ok()
     }
 
     fn required_string(&self, name: &str) -> Result<String, String> {

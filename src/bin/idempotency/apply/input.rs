@@ -1,8 +1,8 @@
 //! Reads the input of `apply`, a file or standard input, one line at a time.
 //!
 //! Each line that is not blank is parsed as a [`Finding`]. A malformed line is passed on with its error, so that the
-//! other lines can still be applied. Only a mistake that affects all further lines ends the command: an encoding other
-//! than UTF-8, or JSON that does not have one object per line.
+//! other lines can still be applied. Only a problem that affects all further lines ends the command: a failed read,
+//! input in UTF-16 or UTF-32, or JSON that does not have one object per line.
 
 use std::{
     fs::File,
@@ -61,6 +61,7 @@ impl Input {
         Self::new(name, file)
     }
 
+    /// Creates a reader, and fails if `source` is in UTF-16 or UTF-32. `name` names the source in messages.
     fn new(name: &str, source: impl Read + Send + 'static) -> Result<Self, Failure> {
         let mut reader = Box::new(BufReader::new(source));
         let start = reader.fill_buf().map_err(|error| read_failure(name, &error))?;
@@ -108,7 +109,17 @@ impl Input {
                 return Ok(None);
             }
             self.line_number += 1;
-            self.expect_json_lines(&bytes)?;
+
+            let content = bytes.strip_prefix(BYTE_ORDER_MARK.as_bytes()).unwrap_or(&bytes).trim_ascii();
+            if self.starts_json_document(content, &bytes) {
+                return Err(Failure::usage(format!(
+                    "line {} starts an array or pretty-printed JSON; {ONE_OBJECT_PER_LINE}",
+                    self.line_number
+                )));
+            }
+            if !content.is_empty() {
+                self.is_at_start = false;
+            }
 
             let finding = if is_too_long(&bytes) {
                 self.reader.skip_until(b'\n')?;
@@ -127,28 +138,19 @@ impl Input {
         }
     }
 
-    /// Fails if a line starts a JSON array or a pretty-printed object, so that such input gets one message instead of
-    /// one for each line.
-    fn expect_json_lines(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        let line = bytes.strip_prefix(BYTE_ORDER_MARK.as_bytes()).unwrap_or(bytes).trim_ascii();
-        let starts_document = match line {
+    /// Returns whether a line starts a JSON array or a pretty-printed object. That input gets one message, instead of
+    /// one for each of its lines.
+    ///
+    /// `content` is the `raw_line` without its byte order mark and the surrounding whitespace.
+    fn starts_json_document(&self, content: &[u8], raw_line: &[u8]) -> bool {
+        match content {
             b"{" | b"[" | b"[{" => true,
+            // An array of objects, or an empty array.
             [b'[', rest @ ..] => self.is_at_start && matches!(rest.trim_ascii_start(), [b'{' | b']', ..]),
-            // A line that was cut off at the limit may end with a comma by chance.
-            [b'{', .., b','] => self.is_at_start && !is_too_long(bytes),
+            // An object that continues on the next line. A line that was cut off may end with a comma by chance.
+            [b'{', .., b','] => self.is_at_start && !is_too_long(raw_line),
             _ => false,
-        };
-        if starts_document {
-            return Err(Failure::usage(format!(
-                "line {} starts an array or pretty-printed JSON; {ONE_OBJECT_PER_LINE}",
-                self.line_number
-            )));
         }
-
-        if !line.is_empty() {
-            self.is_at_start = false;
-        }
-        Ok(())
     }
 }
 
