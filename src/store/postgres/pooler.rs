@@ -1,106 +1,162 @@
-//! Detects a connection pooler that shares sessions without tracking prepared statements.
+//! Detects a connection pooler that shares server sessions without tracking prepared statements.
 //!
-//! The store could instead run a prepared statement after the pooler has switched sessions, and see whether it fails.
-//! That would be unsafe, because the statement's name might belong to another client's statement.
+//! Behind such a pooler, a prepared statement may be missing when it is executed. `PostgresStore::connect` then sends
+//! statements as text, and `PostgresStore::check` fails with [`ADVICE`].
+//!
+//! The probe compares the process IDs of the sessions that it reaches. Running a prepared statement to see whether it
+//! fails would be unsafe, because the statement's name might belong to another client's statement.
 
 use std::time::Duration;
 
 use sqlx::{AssertSqlSafe, Connection, Error, PgConnection, Row};
 use tokio::time::{Instant, timeout};
 
-use super::session::{Session, Table};
+use super::{
+    dialect::Table,
+    session::Session,
+    sqlstate::{DUPLICATE_PREPARED_STATEMENT, has_code},
+};
 use crate::{
     random::random_uuid,
-    store::{
-        StoreError, Token,
-        sql::{code, server::MAINTENANCE_TIMEOUT},
-    },
+    store::{StoreError, Token, sql::server::MAINTENANCE_TIMEOUT},
 };
 
-pub(super) const CURE: &str = "a connection pooler shares server sessions and loses prepared statements. Either set \
+/// The error for a store whose pooler loses prepared statements.
+pub(super) const ADVICE: &str = "a connection pooler shares server sessions and loses prepared statements. Either set \
     `max_prepared_statements` in PgBouncer 1.21 or newer and keep sqlx's statement cache, or use session mode, or give \
     the store a dedicated pool and call `without_prepared_statements`";
 
-/// sqlx sends this setting when it logs in, and a pooler logs in without it.
+/// Returns a row if no pooler is between the store and the server. sqlx sends this setting when it logs in, and a
+/// pooler logs in without it.
 pub(super) const IS_DIRECT: &str = "select from pg_settings where name = 'extra_float_digits' and source = 'client'";
 
 /// How long to wait for a second connection. A pooler in session mode may have none left.
-const SECOND_TIMEOUT: Duration = Duration::from_secs(3);
+const SECOND_CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The probe holds two connections, which may be the application's whole pool. So on a slow link, it stops after
-/// [`MIN_QUERIES`] once it has taken this long. Only the fastest round trip counts, so a pause does not cut it short.
+/// The time after which the probe stops sending queries in random order, once it has sent [`MIN_RANDOM_QUERIES`].
+///
+/// The probe holds two connections, which may be the application's whole pool, so it must not take long on a slow link.
 const PROBE_TIME: Duration = Duration::from_millis(250);
 
-/// The lowest number of queries that the probe sends in random order.
-const MIN_QUERIES: u32 = 6;
+const MIN_RANDOM_QUERIES: u32 = 6;
+
+/// Each query takes one bit of a random `u32`.
+const MAX_RANDOM_QUERIES: u32 = u32::BITS;
+
+/// One of the probe's two connections.
+struct Client {
+    session: Session,
+    /// The process ID of the server session that the connection's first query has reached.
+    pid: i32,
+}
 
 impl Table {
     /// Returns whether a prepared statement may be missing when it is executed, or may belong to another client.
     pub(super) async fn loses_statements(&self) -> Result<bool, StoreError> {
         let failed = |error| self.failed(error);
         let mut session = self.connections.acquire().await.map_err(failed)?;
-        let is_tracked = timeout(MAINTENANCE_TIMEOUT, is_direct_or_tracked(session.start()?)).await;
-        if session.finish(is_tracked)?.map_err(failed)? {
+
+        let result_or_timeout = timeout(MAINTENANCE_TIMEOUT, is_direct_or_tracked(session.start()?)).await;
+        let keeps_statements = session.finish(result_or_timeout)?.map_err(failed)?;
+        if keeps_statements {
             return Ok(false);
         }
+
+        // A pooler in session mode tracks no statements either, but it does not need to.
         self.shares_sessions(session).await
     }
 
     /// Returns whether one client gets two server sessions, or two clients get the same one.
-    async fn shares_sessions(&self, mut first: Session) -> Result<bool, StoreError> {
-        let first_pid = self.pid(&mut first).await?;
+    async fn shares_sessions(&self, session: Session) -> Result<bool, StoreError> {
+        let mut first = self.identify(session).await?;
+
         // A round-robin pooler gives a client a different session each time, unless it has only one session.
-        if self.pid(&mut first).await? != first_pid || self.pid(&mut first).await? != first_pid {
-            return Ok(true);
-        }
-        let opened = timeout(SECOND_TIMEOUT, async {
-            let mut second = self.connections.acquire().await.map_err(|error| self.failed(error))?;
-            self.pid(&mut second).await.map(|pid| (second, pid))
-        });
-        let Ok(opened) = opened.await else { return Ok(false) };
-        let (mut second, second_pid) = opened?;
-        if second_pid == first_pid {
-            return Ok(true);
-        }
-        // A pooler that shares sessions chooses one regardless of which client asks. Its choices can match a fixed
-        // order of clients, for example while it resets a session, so the order is random.
-        let order = random_uuid().as_fields().0;
-        let mut round_trip = Duration::MAX;
-        for sent in 0..u32::BITS {
-            if sent >= MIN_QUERIES && round_trip * sent > PROBE_TIME {
-                break;
-            }
-            let start = Instant::now();
-            let (session, pid) =
-                if order >> sent & 1 == 0 { (&mut first, first_pid) } else { (&mut second, second_pid) };
-            if self.pid(session).await? != pid {
+        for _ in 0..2 {
+            if self.reaches_other_session(&mut first).await? {
                 return Ok(true);
             }
-            round_trip = round_trip.min(start.elapsed());
+        }
+
+        let Ok(opened) = timeout(SECOND_CONNECTION_TIMEOUT, self.open_client()).await else {
+            return Ok(false);
+        };
+        let mut second = opened?;
+        if second.pid == first.pid {
+            return Ok(true);
+        }
+        self.switches_in_random_order(&mut first, &mut second).await
+    }
+
+    /// Lets two clients send queries in random order, and returns whether one of them reaches another session.
+    ///
+    /// A pooler that shares sessions chooses one regardless of which client asks. Its choices could match a fixed order
+    /// of clients, for example while it resets a session.
+    async fn switches_in_random_order(&self, first: &mut Client, second: &mut Client) -> Result<bool, StoreError> {
+        // The first field of a UUID has no fixed bits.
+        let random_bits = random_uuid().as_fields().0;
+        let mut fastest_round_trip = Duration::MAX;
+
+        for sent in 0..MAX_RANDOM_QUERIES {
+            // Only the fastest round trip counts, so that one pause does not cut the probe short.
+            if sent >= MIN_RANDOM_QUERIES && fastest_round_trip * sent > PROBE_TIME {
+                break;
+            }
+
+            let bit = (random_bits >> sent) & 1;
+            let client = if bit == 0 { &mut *first } else { &mut *second };
+            let start = Instant::now();
+            if self.reaches_other_session(client).await? {
+                return Ok(true);
+            }
+            fastest_round_trip = fastest_round_trip.min(start.elapsed());
         }
         Ok(false)
     }
 
-    async fn pid(&self, session: &mut Session) -> Result<i32, StoreError> {
+    async fn open_client(&self) -> Result<Client, StoreError> {
+        let session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
+        self.identify(session).await
+    }
+
+    /// Sends a connection's first query, and remembers which server session it has reached.
+    async fn identify(&self, mut session: Session) -> Result<Client, StoreError> {
+        let pid = self.backend_pid(&mut session).await?;
+        Ok(Client { session, pid })
+    }
+
+    /// Sends a query, and returns whether it has reached another server session than the client's first query.
+    async fn reaches_other_session(&self, client: &mut Client) -> Result<bool, StoreError> {
+        Ok(self.backend_pid(&mut client.session).await? != client.pid)
+    }
+
+    async fn backend_pid(&self, session: &mut Session) -> Result<i32, StoreError> {
+        let failed = |error| self.failed(error);
         let query = sqlx::raw_sql("select pg_backend_pid()").fetch_one(session.start()?);
-        let row = timeout(MAINTENANCE_TIMEOUT, query).await;
-        session.finish(row)?.and_then(|row| row.try_get(0)).map_err(|error| self.failed(error))
+        let result_or_timeout = timeout(MAINTENANCE_TIMEOUT, query).await;
+        let row = session.finish(result_or_timeout)?.map_err(failed)?;
+        row.try_get(0).map_err(failed)
     }
 }
 
-/// A pooler that tracks prepared statements renames them.
+/// Returns whether the connection has no pooler, or one that tracks prepared statements.
 async fn is_direct_or_tracked(connection: &mut PgConnection) -> Result<bool, Error> {
-    if sqlx::raw_sql(IS_DIRECT).fetch_optional(&mut *connection).await?.is_some() {
+    let is_direct = sqlx::raw_sql(IS_DIRECT).fetch_optional(&mut *connection).await?.is_some();
+    if is_direct {
         return Ok(true);
     }
+
+    // A pooler that tracks prepared statements renames them. So this statement finds itself by a random mark in its
+    // text, and returns a row if its name is not sqlx's.
     let mark = Token::random().as_uuid().simple().to_string();
-    let renamed =
+    let find_renamed =
         format!("select from pg_prepared_statements where statement like '%{mark}%' and name not like 'sqlx%'");
+
+    // Within a transaction, a pooler keeps the same session from preparing the statement to removing it.
     let mut transaction = connection.begin().await?;
-    let is_renamed = match sqlx::query(AssertSqlSafe(renamed)).fetch_all(&mut *transaction).await {
+    let is_renamed = match sqlx::query(AssertSqlSafe(find_renamed)).fetch_all(&mut *transaction).await {
         Ok(rows) => !rows.is_empty(),
-        // Another client has prepared a statement of this name.
-        Err(error) if code(&error).as_deref() == Some("42P05") => false,
+        // Another client has prepared a statement with sqlx's name in this session.
+        Err(error) if has_code(&error, DUPLICATE_PREPARED_STATEMENT) => false,
         Err(error) => return Err(error),
     };
     transaction.clear_cached_statements().await?;

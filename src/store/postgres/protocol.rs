@@ -1,6 +1,10 @@
-//! Sends a statement with its values: prepared, or as text.
+//! Sends one statement with its parameters, either prepared or as text.
+//!
+//! The function beside each statement lists the parameters as [`Value`]s, which do not depend on the [`Protocol`].
+//! [`execute`] then binds the values, or writes them into the text as [`literals`]. Timeouts and retries are left to
+//! the callers, mainly [`session`](super::session).
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use sqlx::{
     Arguments, AssertSqlSafe, Connection, Encode, Error, PgConnection, Postgres, Type,
@@ -10,54 +14,182 @@ use sqlx::{
 };
 use uuid::Uuid;
 
-use super::statements::Statement;
-use crate::fingerprint::hex;
+use super::{
+    literals,
+    statements::{Shape, Statement},
+};
+use crate::store::{
+    RecordId, StoreError, Token,
+    sql::rows::{Columns, identity, micros},
+};
+
+/// Makes the server return bytes in hexadecimal, which is the only text format of bytes that sqlx can read.
+const HEX_OUTPUT: &str = "set local bytea_output = hex";
 
 /// How statements are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
-    /// Prepared once per connection, under a name.
+    /// Each statement is prepared once per connection, under a name.
     Prepared,
-    /// As text that includes all values, in one message. This leaves nothing on the connection.
+    /// Each statement is one message, whose text includes all values. This leaves nothing on the connection.
     Text,
-    /// Prepared without a name. This needs a transaction, during which a pooler keeps the same server connection.
+    /// Each statement is prepared without a name. This needs a transaction, during which a pooler keeps the same server
+    /// connection.
     Unnamed,
 }
 
 impl Protocol {
-    /// Returns a protocol that keeps values out of the text if sqlx logs it.
-    pub(super) fn hiding_values(self, is_logged: bool) -> Self {
-        if self == Self::Text && is_logged { Self::Unnamed } else { self }
+    /// Returns the protocol to use instead of this one if the statement's text must not contain values.
+    pub(super) fn hiding_values(self) -> Self {
+        match self {
+            Self::Prepared => Self::Prepared,
+            Self::Text | Self::Unnamed => Self::Unnamed,
+        }
     }
 }
 
-/// A parameter, with a value for each call of a batch. A statement for a single call uses the first value.
+/// A parameter of a statement.
+///
+/// For a [batch](Shape::Batch), it has one element for each call, and is sent as an array. For a
+/// [single](Shape::Single) call, it has one element, which is sent by itself.
 #[derive(Debug)]
 pub(super) enum Value<'a> {
     Texts(Vec<Cow<'a, str>>),
     Uuids(Vec<PgUuid>),
     Blobs(Vec<&'a [u8]>),
-    /// `None` is null.
+    /// `None` is sent as null.
     Integers(Vec<Option<i64>>),
+}
+
+impl<'a> Value<'a> {
+    /// Returns the scopes of records, in the form in which the table stores them.
+    pub(super) fn scopes(ids: impl IntoIterator<Item = &'a RecordId>) -> Self {
+        Self::Texts(ids.into_iter().map(identity).map(|(scope, _key)| scope).collect())
+    }
+
+    pub(super) fn keys(ids: impl IntoIterator<Item = &'a RecordId>) -> Self {
+        Self::Texts(ids.into_iter().map(|id| id.key().as_str().into()).collect())
+    }
+
+    pub(super) fn tokens(tokens: impl IntoIterator<Item = Token>) -> Self {
+        Self::Uuids(tokens.into_iter().map(|token| PgUuid(*token.as_uuid())).collect())
+    }
+
+    /// Returns durations in microseconds. A duration that means forever is null.
+    pub(super) fn durations(durations: impl IntoIterator<Item = Duration>) -> Self {
+        Self::Integers(durations.into_iter().map(micros).collect())
+    }
+
+    /// Returns the scope of a record, in the form in which the table stores it.
+    pub(super) fn scope(id: &'a RecordId) -> Self {
+        Self::scopes([id])
+    }
+
+    pub(super) fn key(id: &'a RecordId) -> Self {
+        Self::keys([id])
+    }
+
+    pub(super) fn token(token: Token) -> Self {
+        Self::tokens([token])
+    }
+
+    /// Returns a duration in microseconds, or null if the duration means forever.
+    pub(super) fn duration(duration: Duration) -> Self {
+        Self::durations([duration])
+    }
+
+    pub(super) fn text(text: impl Into<Cow<'a, str>>) -> Self {
+        Self::Texts(vec![text.into()])
+    }
+
+    pub(super) fn blob(bytes: &'a [u8]) -> Self {
+        Self::Blobs(vec![bytes])
+    }
+
+    pub(super) fn integer(integer: i64) -> Self {
+        Self::Integers(vec![Some(integer)])
+    }
+}
+
+/// Sends a statement, and returns all its rows.
+pub(super) async fn execute(
+    connection: &mut PgConnection,
+    protocol: Protocol,
+    statement: &Statement,
+    values: &[Value<'_>],
+) -> Result<Vec<PgRow>, Error> {
+    if protocol == Protocol::Text {
+        let text = format!("{} {HEX_OUTPUT}; {}", statement.tags, literals::inline(statement, values));
+        return sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(connection).await;
+    }
+
+    let arguments = bind(statement.shape, values).map_err(Error::Encode)?;
+    let is_named = protocol == Protocol::Prepared;
+    let query = sqlx::query_with(AssertSqlSafe(Arc::clone(&statement.text)), arguments).persistent(is_named);
+    if is_named || connection.is_in_transaction() {
+        return query.fetch_all(connection).await;
+    }
+
+    // Outside of a transaction, a pooler could switch server connections between preparing and executing.
+    let mut transaction = connection.begin().await?;
+    let rows = query.fetch_all(&mut *transaction).await?;
+
+    // The commit needs the statement's tags, because it is what waits for a standby and may have to be terminated. It
+    // chains an empty transaction, which sqlx then ends in place of the one that it has begun.
+    let commit = format!("{} commit and chain", statement.tags);
+    sqlx::raw_sql(AssertSqlSafe(commit)).execute(&mut *transaction).await?;
+    transaction.rollback().await?;
+    Ok(rows)
+}
+
+/// Encodes the values as the arguments of a prepared statement.
+fn bind(shape: Shape, values: &[Value<'_>]) -> Result<PgArguments, BoxDynError> {
+    let mut arguments = PgArguments::default();
+    for value in values {
+        match value {
+            Value::Texts(texts) => add_argument(&mut arguments, shape, texts)?,
+            Value::Uuids(uuids) => add_argument(&mut arguments, shape, uuids)?,
+            Value::Blobs(blobs) => add_argument(&mut arguments, shape, blobs)?,
+            Value::Integers(integers) => add_argument(&mut arguments, shape, integers)?,
+        }
+    }
+    Ok(arguments)
+}
+
+/// Adds one argument: the only element for a single call, and an array of all elements for a batch.
+fn add_argument<'q, T>(arguments: &mut PgArguments, shape: Shape, elements: &'q Vec<T>) -> Result<(), BoxDynError>
+where
+    T: Encode<'q, Postgres> + Type<Postgres>,
+    Vec<T>: Encode<'q, Postgres> + Type<Postgres>,
+{
+    match (shape, elements.as_slice()) {
+        (Shape::Single, [element]) => arguments.add(element),
+        _ => arguments.add(elements),
+    }
+}
+
+/// Reads a condition that a statement returns as the integer 1 or 0. Null counts as false.
+pub(super) fn read_flag(row: &PgRow, column: usize) -> Result<bool, StoreError> {
+    Ok(row.number(column)? == Some(1))
 }
 
 /// A UUID that can be bound through sqlx's stable API, without enabling sqlx's `uuid` feature.
 #[derive(Debug)]
 pub(super) struct PgUuid(pub(super) Uuid);
 
-/// The OIDs of built-in types never change.
-const UUID: Oid = Oid(2950);
-const UUID_ARRAY: Oid = Oid(2951);
+// The OIDs of built-in types never change.
+const UUID_OID: Oid = Oid(2950);
+const UUID_ARRAY_OID: Oid = Oid(2951);
 
 impl Type<Postgres> for PgUuid {
     fn type_info() -> PgTypeInfo {
-        PgTypeInfo::with_oid(UUID)
+        PgTypeInfo::with_oid(UUID_OID)
     }
 }
 
 impl PgHasArrayType for PgUuid {
     fn array_type_info() -> PgTypeInfo {
-        PgTypeInfo::with_oid(UUID_ARRAY)
+        PgTypeInfo::with_oid(UUID_ARRAY_OID)
     }
 }
 
@@ -65,112 +197,4 @@ impl Encode<'_, Postgres> for PgUuid {
     fn encode_by_ref(&self, buffer: &mut PgArgumentBuffer) -> Result<IsNull, BoxDynError> {
         <&[u8] as Encode<'_, Postgres>>::encode(self.0.as_bytes(), buffer)
     }
-}
-
-/// Sends a statement and returns all its rows.
-pub(super) async fn execute(
-    connection: &mut PgConnection,
-    protocol: Protocol,
-    statement: &Statement,
-    values: &[Value<'_>],
-) -> Result<Vec<PgRow>, Error> {
-    match protocol {
-        Protocol::Prepared | Protocol::Unnamed => {
-            let mut arguments = PgArguments::default();
-            for value in values {
-                let added = match value {
-                    Value::Texts(texts) => add(&mut arguments, statement, texts),
-                    Value::Uuids(uuids) => add(&mut arguments, statement, uuids),
-                    Value::Blobs(blobs) => add(&mut arguments, statement, blobs),
-                    Value::Integers(integers) => add(&mut arguments, statement, integers),
-                };
-                added.map_err(Error::Encode)?;
-            }
-            let query = sqlx::query_with(AssertSqlSafe(Arc::clone(&statement.text)), arguments);
-            let query = query.persistent(protocol == Protocol::Prepared);
-            if protocol == Protocol::Prepared || connection.is_in_transaction() {
-                return query.fetch_all(connection).await;
-            }
-            let mut transaction = connection.begin().await?;
-            let rows = query.fetch_all(&mut *transaction).await?;
-            // The commit has the same tags, because it is what waits for a standby and may have to be terminated.
-            sqlx::raw_sql(AssertSqlSafe(format!("{} commit and chain", statement.tags)))
-                .execute(&mut *transaction)
-                .await?;
-            transaction.rollback().await?;
-            Ok(rows)
-        }
-        Protocol::Text => {
-            let text = format!("{} {HEX_OUTPUT}; {}", statement.tags, inlined(statement, values));
-            sqlx::raw_sql(AssertSqlSafe(text)).fetch_all(connection).await
-        }
-    }
-}
-
-fn add<'q, T>(arguments: &mut PgArguments, statement: &Statement, values: &'q Vec<T>) -> Result<(), BoxDynError>
-where
-    T: Encode<'q, Postgres> + Type<Postgres>,
-    Vec<T>: Encode<'q, Postgres> + Type<Postgres>,
-{
-    match &values[..] {
-        [value] if !statement.is_for_batches => arguments.add(value),
-        _ => arguments.add(values),
-    }
-}
-
-/// The driver can read bytes in text form only in this format.
-const HEX_OUTPUT: &str = "set local bytea_output = hex";
-
-/// Inserts the values into the text. Everything except numbers is written in hexadecimal, so nothing has to be escaped.
-/// Backslashes are only in `E''` strings, which do not depend on `standard_conforming_strings`.
-fn inlined(statement: &Statement, values: &[Value<'_>]) -> String {
-    let mut text = String::with_capacity(statement.text.len());
-    let mut copied = statement.tags.len();
-    for &at in &statement.parameters {
-        let value = &values[usize::from(statement.text.as_bytes()[at + 1] - b'1')];
-        let literal = if statement.is_for_batches { array_literal(value) } else { literal(value) };
-        text.extend([&statement.text[copied..at], &literal]);
-        copied = at + 2;
-    }
-    text + &statement.text[copied..]
-}
-
-/// Returns a literal for the first value. It still needs a cast.
-pub(super) fn literal(value: &Value<'_>) -> String {
-    match value {
-        Value::Texts(texts) => text_literal(&texts[0]),
-        Value::Uuids(uuids) => format!("'{}'", uuids[0].0),
-        Value::Blobs(blobs) => format!(r"E'\\x{}'", hex(blobs[0])),
-        Value::Integers(integers) => integer_literal(integers[0]),
-    }
-}
-
-/// Returns one literal for all values. With `array[..]`, `pg_stat_statements` would keep an entry for each batch size,
-/// and for each sequence of short and long numbers, or of ASCII and other texts, within a batch.
-fn array_literal(value: &Value<'_>) -> String {
-    fn array<T>(values: &[T], element: impl Fn(&T) -> String) -> String {
-        format!("{{{}}}", Vec::from_iter(values.iter().map(element)).join(","))
-    }
-    match value {
-        Value::Texts(texts) => {
-            text_literal(&array(texts, |text| format!("\"{}\"", text.replace('\\', r"\\").replace('"', "\\\""))))
-        }
-        Value::Uuids(uuids) => format!("'{}'", array(uuids, |uuid| uuid.0.to_string())),
-        Value::Blobs(blobs) => format!("E'{}'", array(blobs, |blob| format!(r"\\\\x{}", hex(blob)))),
-        Value::Integers(integers) => format!("'{}'", array(integers, |integer| integer_literal(*integer))),
-    }
-}
-
-fn integer_literal(integer: Option<i64>) -> String {
-    integer.map_or("null".to_owned(), |integer| integer.to_string())
-}
-
-/// ASCII is the same in every database encoding, so it needs no conversion.
-fn text_literal(text: &str) -> String {
-    let digits = hex(text.as_bytes());
-    if !text.is_ascii() {
-        return format!(r"convert_from(E'\\x{digits}','UTF8')");
-    }
-    let escapes: String = (0..text.len()).flat_map(|at| [r"\x", &digits[2 * at..][..2]]).collect();
-    format!("E'{escapes}'")
 }

@@ -1,53 +1,78 @@
-//! Creates the table, and checks an existing one.
+//! Defines the store's tables, creates the records table, and looks it up.
+//!
+//! `PostgresStore::migrate` calls [`Table::migrate`] for the table and its functions, and then lets
+//! [`repair`](super::repair) add whatever else is missing. A store that has not migrated calls [`Table::look_up`]
+//! before its first statement. Both reject a table that has a newer format or belongs to another application.
 
-use std::{slice, sync::Arc};
+use std::sync::Arc;
 
-use sqlx::{AssertSqlSafe, Connection, PgConnection, Row};
+use sqlx::{AssertSqlSafe, Connection, Error, PgConnection, Row};
 use tokio::time::timeout;
 
 use super::{
-    function::{Function, Usable},
-    protocol::{Value, execute},
-    records::{batch_settings, parameters},
-    session::{Resolved, Table},
-    statements::{Statements, TAG},
+    dialect::{Resolved, Table},
+    function::{Function, UsableFunctions},
+    statements::TAG,
 };
 use crate::store::{
     StoreError,
     sql::{
-        FORMAT, is_forbidden,
-        receipts::Receipts,
-        server::{MAINTENANCE_TIMEOUT, MARK, check_format, failed_trial, trial_writes},
+        FORMAT,
+        server::{MAINTENANCE_TIMEOUT, MARK, check_format},
     },
 };
 
-/// An advisory lock, so that only one instance migrates at a time.
-pub(super) const LOCK: i64 = 0x746f_7765_7269_6465;
+/// The key of the advisory lock that lets only one instance migrate at a time. It spells `toweride` in ASCII.
+pub(super) const MIGRATION_LOCK: i64 = 0x746f_7765_7269_6465;
 
-/// Lists the privileges that the role lacks, because PostgreSQL's own error does not name them.
-const MISSING_RIGHTS: &str = r"
-select string_agg(needed, ', ') from unnest(array['SELECT', 'INSERT', 'UPDATE', 'DELETE']) needed
-where not has_table_privilege($1::text, needed)";
+/// The percentage of a page that inserts fill.
+///
+/// The rest leaves room for responses, and a completion that finds room in its page needs no new index entries. With a
+/// lower fill factor, more completions would find room under load, but the table would be larger and no faster.
+const FILL_FACTOR: u32 = 70;
+
+// The columns of the query that describes the records table.
+const SCHEMA_COLUMN: usize = 0;
+const ROLE_COLUMN: usize = 1;
+const COMMENT_COLUMN: usize = 2;
+const COLUMN_NAMES_COLUMN: usize = 3;
+
+/// The records table as a migration has left it.
+struct Migrated {
+    resolved: Resolved,
+    functions: UsableFunctions,
+}
 
 impl Table {
-    /// Returns the statements that create the table. They are safe to run repeatedly.
-    ///
-    /// The primary key compares bytes (collation "C"), regardless of the database's collation. The fill factor leaves
-    /// room for responses in each page, and a completion that finds room there needs no new index entries. With a lower
-    /// fill factor, more completions would find room under load, but the table would be larger and no faster.
-    ///
-    /// There are no check constraints, because PostgreSQL prepares them again for each statement. A single constraint
-    /// costs a tenth of the time of a claim, and a fifth of the time of a completion.
+    /// Returns the SQL that creates the records table, and its schema if the store has one. It is safe to run
+    /// repeatedly.
     pub(super) fn ddl(&self) -> String {
-        let schema = self.create_schema().unwrap_or_default();
-        format!("{schema}{}", self.create_table())
+        let create_schema = self.create_schema_sql().unwrap_or_default();
+        format!("{create_schema}{}", self.create_records_sql())
     }
 
-    fn create_schema(&self) -> Option<String> {
-        self.schema.as_ref().map(|schema| format!("create schema if not exists \"{schema}\";\n"))
+    /// Returns the SQL that creates the receipts table, and the index that its foreign key needs.
+    pub(super) fn receipts_ddl(&self) -> String {
+        let records = self.name();
+        let table = &self.table;
+        let create_receipts = self.create_receipts_sql();
+        format!(
+            "create unique index if not exists \"{table}_token\" on {records} (scope, idempotency_key, token);\n\
+             {create_receipts}"
+        )
     }
 
-    fn create_table(&self) -> String {
+    fn create_schema_sql(&self) -> Option<String> {
+        let schema = self.schema.as_ref()?;
+        Some(format!("create schema if not exists \"{schema}\";\n"))
+    }
+
+    /// Returns the SQL that creates the records table with its index and its comments.
+    ///
+    /// The primary key compares bytes (collation "C"), regardless of the database's collation. There are no check
+    /// constraints, because PostgreSQL prepares them again for each statement. A single constraint costs a tenth of the
+    /// time of a claim, and a fifth of the time of a completion.
+    fn create_records_sql(&self) -> String {
         let name = self.name();
         let table = &self.table;
         format!(
@@ -82,136 +107,129 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         )
     }
 
-    /// Creates the table and these functions, one caller at a time. A table that has a newer format or belongs to
-    /// another application is not changed.
+    /// Returns the SQL that creates the receipts table. [`receipts`](super::receipts) explains its foreign key.
+    pub(super) fn create_receipts_sql(&self) -> String {
+        let records = self.name();
+        let receipts = self.receipts_name();
+        format!(
+            r#"create table if not exists {receipts} (
+    scope text collate "C" not null,
+    idempotency_key text collate "C" not null,
+    created_at timestamptz not null,
+    token uuid not null,
+    name_hash bytea not null,
+    receipt bytea not null,
+    primary key (scope, idempotency_key, created_at, name_hash),
+    foreign key (scope, idempotency_key, token) references {records} (scope, idempotency_key, token)
+        on update cascade on delete cascade
+);
+"#
+        )
+    }
+
+    /// Creates the records table and these functions, and makes the store use them.
     pub(super) async fn migrate(&self, functions: &[Function]) -> Result<(), StoreError> {
         let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
-        let (created, usable) = self.create(session.start()?, functions).await?;
+        let migrated = self.create_under_lock(session.start()?, functions).await?;
         session.succeed();
-        created.set_functions(&usable);
-        // Another call may have been faster.
-        match self.dialect.resolved.get() {
-            Some(resolved) => resolved.set_functions(&usable),
-            None => drop(self.dialect.resolved.set(Arc::new(created))),
+
+        migrated.resolved.set_functions(&migrated.functions);
+        if let Some(earlier) = self.dialect.resolved.get() {
+            // Another call has looked the table up before, when it may have lacked the functions.
+            earlier.set_functions(&migrated.functions);
+        } else {
+            let _ = self.dialect.resolved.set(Arc::new(migrated.resolved));
         }
         Ok(())
     }
 
-    async fn create(
+    /// Creates what is missing of the records table and these functions, in one transaction that excludes other
+    /// migrations.
+    async fn create_under_lock(
         &self,
         connection: &mut PgConnection,
         functions: &[Function],
-    ) -> Result<(Resolved, Usable), StoreError> {
+    ) -> Result<Migrated, StoreError> {
         let failed = |error| self.failed(error);
+
         // At read committed, each statement sees what others have created while this transaction waited for the lock.
         // The database's default level might hide that.
-        let begin = "begin isolation level read committed";
-        let mut transaction = connection.begin_with(begin).await.map_err(failed)?;
-        let lock = format!("select pg_advisory_xact_lock({LOCK})");
-        sqlx::raw_sql(AssertSqlSafe(lock)).execute(&mut *transaction).await.map_err(failed)?;
+        let mut transaction = connection.begin_with("begin isolation level read committed").await.map_err(failed)?;
+        let lock = AssertSqlSafe(format!("select pg_advisory_xact_lock({MIGRATION_LOCK})"));
+        sqlx::raw_sql(lock).execute(&mut *transaction).await.map_err(failed)?;
+
         let resolved = match self.find(&mut transaction).await? {
             Some(resolved) => resolved,
             None => {
-                // Checked first, because even a schema's owner may lack the privilege to create schemas, and PostgreSQL
-                // then rejects `if not exists` too.
-                if let Some(create) = self.create_schema() {
-                    let missing = "select 1 where not exists (select from pg_namespace where nspname = $1)";
-                    let missing = sqlx::query(missing).bind(&self.schema).persistent(false);
-                    if missing.fetch_optional(&mut *transaction).await.map_err(failed)?.is_some() {
-                        sqlx::raw_sql(AssertSqlSafe(create)).execute(&mut *transaction).await.map_err(failed)?;
-                    }
-                }
-                let create = AssertSqlSafe(self.create_table());
-                sqlx::raw_sql(create).execute(&mut *transaction).await.map_err(failed)?;
+                self.create_schema_and_table(&mut transaction).await.map_err(failed)?;
                 self.find(&mut transaction).await?.ok_or_else(|| self.missing(None))?
             }
         };
-        for &function in functions {
+
+        for function in functions {
             function.create(&mut transaction, &resolved.name).await.map_err(failed)?;
         }
-        let usable = Usable::find(&mut transaction, &resolved.name).await.map_err(failed)?;
+        let functions = UsableFunctions::find(&mut transaction, &resolved.name).await.map_err(failed)?;
+
         transaction.commit().await.map_err(failed)?;
-        Ok((resolved, usable))
+        Ok(Migrated { resolved, functions })
     }
 
-    /// Checks that the table exists and has this format.
-    pub(super) async fn look_up(&self) -> Result<Arc<Resolved>, StoreError> {
-        let mut session = self.connections.acquire().await.map_err(|error| self.failed_to_acquire(error))?;
-        let found = timeout(MAINTENANCE_TIMEOUT, self.find(session.start()?)).await.map_err(|_| session.time_out())?;
-        session.succeed();
-        found?.map(Arc::new).ok_or_else(|| self.missing(None))
-    }
+    async fn create_schema_and_table(&self, connection: &mut PgConnection) -> Result<(), Error> {
+        if let Some(create_schema) = self.create_schema_sql() {
+            // Even a schema's owner may lack the privilege to create schemas, and PostgreSQL then rejects
+            // `if not exists` too. So the statement is sent only if the schema is missing.
+            let query = sqlx::query("select 1 where not exists (select from pg_namespace where nspname = $1)");
+            let row = query.bind(&self.schema).persistent(false).fetch_optional(&mut *connection).await?;
+            let is_missing = row.is_some();
+            if is_missing {
+                sqlx::raw_sql(AssertSqlSafe(create_schema)).execute(&mut *connection).await?;
+            }
+        }
 
-    /// Checks the table, and that each kind of write works.
-    pub(super) async fn check(&self) -> Result<(), StoreError> {
-        let _ = self.dialect.resolved.set(self.look_up().await?);
-        self.resolve().await?.receipts.doubt();
-        self.check_structure().await?;
-        let mut session = self.acquire().await?;
-        timeout(MAINTENANCE_TIMEOUT, self.try_writes(session.start()?)).await.map_err(|_| session.time_out())??;
-        session.succeed();
+        sqlx::raw_sql(AssertSqlSafe(self.create_records_sql())).execute(connection).await?;
         Ok(())
     }
 
-    async fn try_writes(&self, connection: &mut PgConnection) -> Result<(), StoreError> {
-        let name = self.name();
-        let statements = self.statements();
-        let failed = |error| self.failed(error);
-        let mut transaction = connection.begin_with("begin isolation level read committed").await.map_err(failed)?;
-        let lacking = sqlx::query_scalar(MISSING_RIGHTS).bind(&name).persistent(false);
-        let lacking: Option<String> = lacking.fetch_one(&mut *transaction).await.map_err(failed)?;
-        let refused = |verb, error| match &lacking {
-            Some(rights) if is_forbidden(&error) => failed_trial(&name, verb, format_args!("its role lacks {rights}")),
-            _ => failed_trial(&name, verb, error),
+    /// Looks up the records table. Fails if the table is missing or has another format.
+    pub(super) async fn look_up(&self) -> Result<Arc<Resolved>, StoreError> {
+        let mut session = self.connections.acquire().await.map_err(|error| self.failed_to_acquire(error))?;
+        let Ok(found) = timeout(MAINTENANCE_TIMEOUT, self.find(session.start()?)).await else {
+            return Err(session.time_out());
         };
-        for ((verb, call), statement) in
-            trial_writes().into_iter().zip([&statements.claim, &statements.renew, &statements.complete])
-        {
-            let mut values = parameters(slice::from_ref(&call));
-            values.push(batch_settings(0));
-            let rows = execute(&mut transaction, self.dialect.protocol, statement, &values).await;
-            if rows.map_err(|error| refused(verb, error))?.is_empty() {
-                return Err(failed_trial(&name, verb, "a row-level security policy or a trigger hides the row"));
-            }
+        session.succeed();
+
+        match found? {
+            Some(resolved) => Ok(Arc::new(resolved)),
+            None => Err(self.missing(None)),
         }
-        let no_rows = [Value::Integers(vec![Some(0)]), Value::Integers(vec![Some(0)])];
-        execute(&mut transaction, self.dialect.protocol, &statements.purge, &no_rows)
-            .await
-            .map_err(|error| refused("purge", error))?;
-        transaction.rollback().await.map_err(failed)
     }
 
-    /// Looks up the table, and rejects a table with another format. A table that was copied or restored without its
-    /// comment is recognized by its columns.
+    /// Describes the records table, or returns `None` if it does not exist. Fails if the table has another format.
     async fn find(&self, connection: &mut PgConnection) -> Result<Option<Resolved>, StoreError> {
+        let failed = |error| self.failed(error);
         let name = self.name();
-        let find = format!(
+        let query = format!(
             "{TAG} select n.nspname::text, current_setting('role'), obj_description(c.oid, 'pg_class'), \
                  (select string_agg(attname, ' ' order by attname) from pg_attribute \
                   where attrelid = c.oid and attnum > 0 and not attisdropped) \
              from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.oid = to_regclass('{}')",
             name.replace('\'', "''")
         );
-        let found = sqlx::raw_sql(AssertSqlSafe(find)).fetch_optional(&mut *connection).await;
-        let Some(row) = found.map_err(|error| self.failed(error))? else { return Ok(None) };
-        let text = |at: usize| row.try_get::<Option<String>, _>(at).map_err(|error| self.failed(error));
-        check_format(&name, text(2)?.as_deref(), text(3)?.as_deref())?;
-        // Both names may contain any character.
-        let name = format!("\"{}\".\"{}\"", text(0)?.unwrap_or_default().replace('"', "\"\""), self.table);
-        // The role that the session has switched to, or `none`.
-        let role = text(1)?.unwrap_or_default();
-        let usable = Usable::find(connection, &name).await.map_err(|error| self.failed(error))?;
-        Ok(Some(Resolved {
-            statements: Statements::new(&name, &role),
-            has_complete_function: usable.complete.into(),
-            has_receipt_function: usable.receipt.into(),
-            has_role_functions: usable.roles.into(),
-            name,
-            receipts: Receipts::default(),
-            is_serializable: false.into(),
-        }))
+        let row = sqlx::raw_sql(AssertSqlSafe(query)).fetch_optional(&mut *connection).await.map_err(failed)?;
+        let Some(row) = row else { return Ok(None) };
+        let text = |column: usize| row.try_get::<Option<String>, _>(column).map_err(failed);
+
+        // A table that was copied or restored without its comment is recognized by its columns.
+        check_format(&name, text(COMMENT_COLUMN)?.as_deref(), text(COLUMN_NAMES_COLUMN)?.as_deref())?;
+
+        // The schema may come from the search path, so its name may contain any character.
+        let schema = text(SCHEMA_COLUMN)?.unwrap_or_default().replace('"', "\"\"");
+        let qualified_name = format!("\"{schema}\".\"{}\"", self.table);
+
+        // This is the role that the session has switched to, or `none`.
+        let role = text(ROLE_COLUMN)?.unwrap_or_default();
+        let functions = UsableFunctions::find(connection, &qualified_name).await.map_err(failed)?;
+        Ok(Some(Resolved::new(qualified_name, &role, &functions)))
     }
 }
-
-/// The percentage of a page that inserts fill.
-const FILL_FACTOR: u32 = 70;

@@ -1,0 +1,279 @@
+//! Completes a [record](../../../ARCHITECTURE.md#glossary) inside its handler's transaction.
+//!
+//! [`transaction`](super::transaction) calls [`complete`] when a handler in transactional mode has returned its
+//! response. If possible, one message calls a [server-side function](super::function) and commits. Otherwise a plain
+//! statement completes the record, and the caller commits in a further round trip.
+//!
+//! The handler may have switched to a role for row-level security, which has no access to the store's table. So the
+//! record is completed under the store's role, and the handler gets its role back for the commit.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use sqlx::{AssertSqlSafe, Error, PgConnection, postgres::PgRow};
+
+use super::{
+    dialect::{Resolved, Table},
+    function::{Function, RUN_LOST, TRANSACTION_ENDED, UNEXPECTED_ROLE, WAIT_FOR_DISK},
+    literals::scalar_literal,
+    protocol::{Protocol, Value, execute, read_flag},
+    sqlstate::{READ_ONLY_SQL_TRANSACTION, UNDEFINED_FUNCTION, has_code},
+    statements::handlers::{HAS_ROLE, OPEN, UNLESS_ABANDONED},
+};
+use crate::store::{
+    Committed, StoreError,
+    batch::{Call, Write},
+    sql::{
+        code, is_forbidden,
+        logging::{can_mute, muted},
+        rows::Columns,
+        transaction::Completion,
+    },
+};
+
+/// The size of the largest completion that is sent as text. Parsing a longer one costs more than a round trip.
+const MAX_TEXT_BYTES: usize = 8 << 10;
+
+/// Completes the record of `call` in the transaction that is open on the connection, and commits if that needs no
+/// further round trip.
+pub(super) async fn complete(
+    table: &Table,
+    connection: &mut PgConnection,
+    resolved: &Resolved,
+    call: &Call,
+) -> Result<Completion, StoreError> {
+    let mut handler_role = None;
+    if table.dialect.handler_sessions.may_switch_roles() {
+        handler_role = Some(switch_to_store_role(table, connection, resolved).await?);
+    }
+
+    if may_call_function(table, resolved, call) {
+        return call_function_and_commit(table, connection, resolved, call, handler_role.as_deref()).await;
+    }
+    let committed = complete_with_statement(table, connection, call, handler_role.as_deref()).await?;
+    Ok(Completion::Uncommitted(committed))
+}
+
+/// Saves a session's original role for [`SWITCH_ROLE`]. This runs before a handler's transaction instead of in it,
+/// because after a query the handler could no longer choose the isolation level.
+pub(super) const SAVE_ROLE: &str =
+    "start transaction; select set_config('tower_idempotency.role', current_setting('role'), false); commit";
+
+/// Switches to the store's role until the transaction ends.
+///
+/// It also gives the session back the role that [`SAVE_ROLE`] has saved. So if a handler forgot `local`, its role does
+/// not leak to the next user of the connection.
+pub(super) const SWITCH_ROLE: &str = r"
+select was.role, (coalesce(was.kept, '') = '' and was.role not in ('none', session_user))::int4,
+    case when was.kept <> '' then set_config('role', was.kept, false) end, set_config('role', {role}, true)
+from (select current_setting('role') as role, current_setting('tower_idempotency.role', true) as kept offset 0) was";
+
+/// The column of [`SWITCH_ROLE`] with the role that the handler has left the session with.
+const HANDLER_ROLE_COLUMN: usize = 0;
+
+/// The column of [`SWITCH_ROLE`] that says whether the handler has switched roles although no original role was saved.
+/// That happens if the transaction began before the store knew that the session can switch roles.
+const IS_UNEXPECTED_ROLE_COLUMN: usize = 1;
+
+/// Switches to the store's role, and returns the handler's role.
+async fn switch_to_store_role(
+    table: &Table,
+    connection: &mut PgConnection,
+    resolved: &Resolved,
+) -> Result<String, StoreError> {
+    let switched = execute(connection, table.dialect.protocol, &resolved.statements.switch_role, &[]).await;
+    let rows = switched.map_err(|error| table.failed(error))?;
+    let row = rows.first().ok_or_else(|| StoreError::unavailable("the database returned no row"))?;
+
+    if read_flag(row, IS_UNEXPECTED_ROLE_COLUMN)? {
+        return Err(unexpected_role());
+    }
+    row.text(HANDLER_ROLE_COLUMN)
+}
+
+/// Returns whether the completion may be sent as a call of the function, whose text contains the key and the response.
+fn may_call_function(table: &Table, resolved: &Resolved, call: &Call) -> bool {
+    if !resolved.has_complete_function.load(Relaxed) || table.hides_values || call.bytes() > MAX_TEXT_BYTES {
+        return false;
+    }
+    // The text must stay out of sqlx's log.
+    !table.transaction_pool.is_application_logged() || can_mute()
+}
+
+/// Completes the record, restores the session and commits, all in one message. If the function raises an error, the
+/// server skips the rest of the message.
+async fn call_function_and_commit(
+    table: &Table,
+    connection: &mut PgConnection,
+    resolved: &Resolved,
+    call: &Call,
+    handler_role: Option<&str>,
+) -> Result<Completion, StoreError> {
+    let sessions = &table.dialect.handler_sessions;
+    let values = parameters(call, handler_role);
+    let complete = Function::Complete.call(&resolved.name, values.iter().map(scalar_literal));
+    let restore = sessions.kind().restore_writes();
+
+    // An empty transaction stays open, and the driver ends it.
+    let message = AssertSqlSafe(format!("{complete}; {restore} COMMIT and chain"));
+    let Err(error) = muted(sqlx::raw_sql(message).execute(connection)).await else {
+        return Ok(Completion::Committed);
+    };
+
+    if is_forbidden(&error) {
+        // The privilege was revoked, or the handler has switched to a role that lacks it.
+        resolved.has_complete_function.store(false, Relaxed);
+        sessions.note_role_switch();
+        return Err(table.failed(error));
+    }
+    match code(&error).as_deref() {
+        Some(RUN_LOST) => Ok(Completion::Uncommitted(Committed::Lost)),
+        Some(TRANSACTION_ENDED) => Ok(Completion::Uncommitted(Committed::Ended)),
+        Some(UNEXPECTED_ROLE) => {
+            sessions.note_role_switch();
+            Err(unexpected_role())
+        }
+        Some(UNDEFINED_FUNCTION) => {
+            resolved.has_complete_function.store(false, Relaxed);
+            Err(table.failed(error))
+        }
+        _ => Err(table.failed(error)),
+    }
+}
+
+/// Returns the body of [`Function::Complete`], which is the function form of [`COMPLETE_IN_TRANSACTION`]. Where that
+/// statement returns no row, the function raises an error.
+pub(super) fn function_body(table: &str) -> String {
+    format!(
+        "
+declare
+    expires timestamptz := coalesce(clock_timestamp() + $6 * interval '1 microsecond', 'infinity');
+begin
+    if ({OPEN}) is not true then
+        raise 'tower-idempotency: the handler has ended its transaction' using errcode = '{TRANSACTION_ENDED}';
+    elsif $7 = '' and {HAS_ROLE} then
+        raise 'tower-idempotency: the handler has taken a new role' using errcode = '{UNEXPECTED_ROLE}';
+    {WAIT_FOR_DISK}
+    end if;
+    update {table} t set
+        status = 'COMPLETED', response_status = $5, response_body = $4, expires_at = expires, updated_at = clock_timestamp(),
+        purge_at = case when t.purge_at between expires - interval '1 hour' and expires then t.purge_at else expires end
+    where t.scope = $1 and t.idempotency_key = $2 and t.token = $3
+        and t.status = 'STARTED' and t.expires_at > clock_timestamp() {UNLESS_ABANDONED};
+    if not found then
+        raise 'tower-idempotency: the run has lost its key' using errcode = '{RUN_LOST}';
+    elsif $7 <> '' then
+        perform set_config('role', $7, true);
+    end if;
+end"
+    )
+}
+
+/// Lists the parameters of both [`function_body`] and [`COMPLETE_IN_TRANSACTION`]. `handler_role` is the role to return
+/// to, or `None` if the session has not switched to the store's role.
+fn parameters<'a>(call: &'a Call, handler_role: Option<&'a str>) -> Vec<Value<'a>> {
+    let Write::Complete(token, response, retention) = &call.write else {
+        unreachable!("a transaction writes only completions")
+    };
+    vec![
+        Value::scope(&call.id),                            // $1
+        Value::key(&call.id),                              // $2
+        Value::token(*token),                              // $3
+        Value::blob(response.as_encoded()),                // $4
+        Value::integer(response.status().as_u16().into()), // $5
+        Value::duration(*retention),                       // $6
+        Value::text(handler_role.unwrap_or("")),           // $7
+    ]
+}
+
+/// Completes a record in a handler's transaction, which is committed immediately afterwards. It completes nothing and
+/// returns no row if the run has lost its record, or if the handler has ended its transaction.
+///
+/// If the commit never arrives because the process or the network stopped, the idle timeout soon ends the session and
+/// unlocks the record. The lock timeout leaves time for a renewal of the same run, which may wait for an fsync or a
+/// standby. The `returning` clause restores the handler's lock timeout and role for the commit, which checks deferred
+/// constraints.
+pub(super) const COMPLETE_IN_TRANSACTION: &str = "
+update {table} t set
+    status = 'COMPLETED', response_status = $5::int8, response_body = $4::bytea,
+    expires_at = m.expires, updated_at = clock_timestamp(),
+    purge_at = case when t.purge_at between m.expires - interval '1 hour' and m.expires
+        then t.purge_at else m.expires end
+from (select settings.*, {$6::int8} as expires from (
+    select was.lock_timeout, {durable}, set_config('idle_in_transaction_session_timeout', '10s', true),
+        set_config('lock_timeout', '2s', true)
+    from (select current_setting('lock_timeout') as lock_timeout where {open} offset 0) was offset 0
+) settings offset 0) m
+where t.scope = $1::text and t.idempotency_key = $2::text and t.token = $3::uuid
+    and t.status = 'STARTED' and t.expires_at > clock_timestamp() and {by_index}
+{unless_abandoned} \
+returning 1::int8, ({has_role})::int4, set_config('lock_timeout', m.lock_timeout, true), \
+    case when $7::text <> '' then set_config('role', $7::text, true) end";
+
+/// Returns a row while the handler's transaction is open.
+pub(super) const IS_OPEN: &str = " select 1::int8, ({has_role})::int4 where {open}";
+
+/// The column of [`COMPLETE_IN_TRANSACTION`] and of [`IS_OPEN`] that says whether the session has switched roles.
+const HAS_ROLE_COLUMN: usize = 1;
+
+/// Completes the record without the function, and leaves the commit or the rollback to the caller.
+async fn complete_with_statement(
+    table: &Table,
+    connection: &mut PgConnection,
+    call: &Call,
+    handler_role: Option<&str>,
+) -> Result<Committed, StoreError> {
+    let sessions = &table.dialect.handler_sessions;
+    let statement = &table.statements().complete_in_transaction;
+    let values = parameters(call, handler_role);
+
+    let mut rows = match execute(connection, statement_protocol(table), statement, &values).await {
+        Ok(rows) => rows,
+        Err(error) if is_refused_after_end(table, &error) => return Ok(Committed::Ended),
+        Err(error) => {
+            if is_forbidden(&error) {
+                sessions.note_role_switch();
+            }
+            return Err(table.failed(error));
+        }
+    };
+
+    // Without a row, either the run has lost its record, or the handler has ended its transaction.
+    let is_applied = !rows.is_empty();
+    if !is_applied {
+        rows = select_if_open(table, connection).await?;
+    }
+    let Some(row) = rows.first() else {
+        return Ok(Committed::Ended);
+    };
+
+    // A role that the store has not switched away from may not see the record, and the session would keep that role. So
+    // the transaction has to roll back.
+    if handler_role.is_none() && read_flag(row, HAS_ROLE_COLUMN)? {
+        sessions.note_role_switch();
+        return Err(unexpected_role());
+    }
+    Ok(if is_applied { Committed::Applied } else { Committed::Lost })
+}
+
+/// Returns the store's protocol, or one without values in the text if the application's statements may be logged.
+fn statement_protocol(table: &Table) -> Protocol {
+    let may_be_logged = table.hides_values || table.transaction_pool.is_application_logged();
+    if may_be_logged { table.dialect.protocol.hiding_values() } else { table.dialect.protocol }
+}
+
+/// Returns whether a write has failed because the store made the session read-only outside of the handler's
+/// transaction.
+fn is_refused_after_end(table: &Table, error: &Error) -> bool {
+    has_code(error, READ_ONLY_SQL_TRANSACTION) && table.dialect.handler_sessions.kind().is_dedicated()
+}
+
+async fn select_if_open(table: &Table, connection: &mut PgConnection) -> Result<Vec<PgRow>, StoreError> {
+    let selected = execute(connection, table.dialect.protocol, &table.statements().is_open, &[]).await;
+    selected.map_err(|error| table.failed(error))
+}
+
+/// Returns the error for a handler that has switched roles although the store believed that it could not. The retry
+/// can succeed, because the store then knows better.
+fn unexpected_role() -> StoreError {
+    StoreError::unavailable("the handler switched to a role that was granted only recently; retry the request")
+}

@@ -1,0 +1,218 @@
+//! The state of a PostgreSQL store, and the classification of the server's errors.
+//!
+//! The code that PostgreSQL shares with MySQL is generic over a [`Dialect`], which [`PgDialect`] implements. Through
+//! that trait, the shared code finds the table, prepares a connection, and learns whether a failed call may be resent.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use sqlx::{AssertSqlSafe, Error, PgConnection, Postgres};
+use tokio::sync::OnceCell;
+
+use super::{
+    function::UsableFunctions,
+    protocol::Protocol,
+    session::{self, LastTimeout, Session},
+    sqlstate::{self, class},
+    statements::{Statements, TAG, handlers::IF_READ_ONLY},
+    transaction::HandlerSessions,
+};
+use crate::store::{
+    StoreError,
+    error::Retry,
+    sql::{
+        code, missing,
+        receipts::Receipts,
+        retries::is_broken,
+        server::{self, Dialect},
+    },
+};
+
+const DEFAULT_PURGE_TIME: Duration = Duration::from_secs(1);
+
+/// The classes of errors that do not depend on a call's values, so that splitting its batch would not help.
+const CLASSES_THAT_FAIL_EVERY_CALL: [&str; 8] = [
+    class::INSUFFICIENT_RESOURCES,
+    class::OPERATOR_INTERVENTION,
+    class::SYSTEM_ERROR,
+    class::INTERNAL_ERROR,
+    class::SYNTAX_ERROR_OR_ACCESS_RULE_VIOLATION,
+    class::INVALID_SCHEMA_NAME,
+    class::INVALID_CATALOG_NAME,
+    class::INVALID_AUTHORIZATION_SPECIFICATION,
+];
+
+/// The store's table on PostgreSQL, with its settings and its connections.
+pub(super) type Table = server::Table<PgDialect>;
+
+/// The settings and the state that only a PostgreSQL store has. Clones of the store share the state.
+#[derive(Clone)]
+pub(super) struct PgDialect {
+    pub(super) protocol: Protocol,
+    /// The timeout for one batch of a purge.
+    pub(super) purge_time: Duration,
+    /// What the store's first call has found out about the table.
+    pub(super) resolved: Arc<OnceCell<Arc<Resolved>>>,
+    pub(super) last_timeout: Arc<LastTimeout>,
+    pub(super) handler_sessions: Arc<HandlerSessions>,
+}
+
+/// What the store knows about its table, once it has looked the table up on the server.
+#[derive(Debug)]
+pub(super) struct Resolved {
+    /// The quoted name of the table with its schema, so that a changed search path cannot redirect a statement.
+    pub(super) name: String,
+    pub(super) statements: Statements,
+    /// Whether the store can call the [function](super::function) that completes a record.
+    pub(super) has_complete_function: AtomicBool,
+    /// Whether the store can call the function that inserts a receipt.
+    pub(super) has_receipt_function: AtomicBool,
+    /// Whether the store can call the two functions that switch roles around a receipt.
+    pub(super) has_role_functions: AtomicBool,
+    pub(super) receipts: Receipts,
+    /// Whether transactions are serializable by default. This is known once the receipts table was found.
+    pub(super) is_serializable: AtomicBool,
+}
+
+impl PgDialect {
+    pub(super) fn new() -> Self {
+        Self {
+            protocol: Protocol::Prepared,
+            purge_time: DEFAULT_PURGE_TIME,
+            resolved: Arc::default(),
+            last_timeout: Arc::default(),
+            handler_sessions: Arc::default(),
+        }
+    }
+}
+
+impl Resolved {
+    /// Creates the state for the table with this quoted name. `role` is the role of the store's sessions.
+    pub(super) fn new(name: String, role: &str, functions: &UsableFunctions) -> Self {
+        Self {
+            statements: Statements::new(&name, role),
+            name,
+            has_complete_function: AtomicBool::new(functions.complete),
+            has_receipt_function: AtomicBool::new(functions.receipt),
+            has_role_functions: AtomicBool::new(functions.roles),
+            receipts: Receipts::default(),
+            is_serializable: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn set_functions(&self, functions: &UsableFunctions) {
+        self.has_complete_function.store(functions.complete, Relaxed);
+        self.has_receipt_function.store(functions.receipt, Relaxed);
+        self.has_role_functions.store(functions.roles, Relaxed);
+    }
+}
+
+impl Table {
+    /// Returns the statements for this table. The caller must already have acquired a connection through the table.
+    pub(super) fn statements(&self) -> &Statements {
+        let resolved = self.dialect.resolved.get().expect("a connection is taken after the table was resolved");
+        &resolved.statements
+    }
+
+    /// Returns the error that says that the table does not exist, and how to create it.
+    pub(super) fn missing(&self, source: Option<Error>) -> StoreError {
+        StoreError::unavailable(missing("PostgresStore", &self.name(), source))
+    }
+}
+
+impl Dialect for PgDialect {
+    type Database = Postgres;
+    type Resolved = Resolved;
+
+    fn name(table: &Table) -> String {
+        if let Some(resolved) = table.dialect.resolved.get() {
+            return resolved.name.clone();
+        }
+        match &table.schema {
+            Some(schema) => format!("\"{schema}\".\"{}\"", table.table),
+            None => format!("\"{}\"", table.table),
+        }
+    }
+
+    async fn resolve(table: &Table) -> Result<Arc<Resolved>, StoreError> {
+        table.dialect.resolved.get_or_try_init(|| table.look_up()).await.cloned()
+    }
+
+    fn is_resolved(table: &Table) -> bool {
+        table.dialect.resolved.initialized()
+    }
+
+    fn unresolve(&mut self) {
+        self.resolved = Arc::default();
+    }
+
+    fn receipts(resolved: &Resolved) -> &Receipts {
+        &resolved.receipts
+    }
+
+    fn prepare(table: &Table, session: &mut Session) -> impl Future<Output = Result<(), StoreError>> + Send {
+        session::terminate_timed_out(table, session)
+    }
+
+    async fn can_write(connection: &mut PgConnection) -> Result<bool, Error> {
+        let select_if_read_only = AssertSqlSafe(format!("{TAG} select {IF_READ_ONLY}"));
+        let rows = sqlx::raw_sql(select_if_read_only).fetch_all(connection).await?;
+        Ok(rows.is_empty())
+    }
+
+    fn failed(table: &Table, error: Error) -> StoreError {
+        if is_broken(&error) {
+            return StoreError::unavailable(error).with(Retry::Resend);
+        }
+        let Some(code) = code(&error) else {
+            return StoreError::unavailable(error);
+        };
+
+        match code.as_str() {
+            sqlstate::UNDEFINED_TABLE | sqlstate::INVALID_SCHEMA_NAME => table.missing(Some(error)),
+            sqlstate::LOCK_NOT_AVAILABLE => StoreError::unavailable(error).with(Retry::RowLocked),
+            sqlstate::SERIALIZATION_FAILURE | sqlstate::DEADLOCK_DETECTED => {
+                StoreError::unavailable(error).with(Retry::Conflict)
+            }
+            _ => convert_by_class(&code[..2], error),
+        }
+    }
+
+    /// Returns whether a value cannot be represented in the database's encoding, is too long, or violates a check or an
+    /// index.
+    fn is_about_values(error: &Error) -> bool {
+        let Some(code) = code(error) else { return false };
+        match code.as_str() {
+            sqlstate::UNTRANSLATABLE_CHARACTER
+            | sqlstate::CHARACTER_NOT_IN_REPERTOIRE
+            | sqlstate::STRING_DATA_RIGHT_TRUNCATION => true,
+            // If the error names no constraint, a partition is missing or the server has run out of transaction IDs.
+            sqlstate::CHECK_VIOLATION | sqlstate::UNIQUE_VIOLATION | sqlstate::PROGRAM_LIMIT_EXCEEDED => {
+                error.as_database_error().is_some_and(|error| error.constraint().is_some())
+            }
+            _ => false,
+        }
+    }
+}
+
+/// Converts a database error whose exact SQLSTATE needs no special treatment.
+fn convert_by_class(error_class: &str, error: Error) -> StoreError {
+    if CLASSES_THAT_FAIL_EVERY_CALL.contains(&error_class) {
+        return StoreError::unavailable(error);
+    }
+
+    let rejects_value = match error_class {
+        class::DATA_EXCEPTION | class::INTEGRITY_CONSTRAINT_VIOLATION => true,
+        class::PROGRAM_LIMIT_EXCEEDED => PgDialect::is_about_values(&error),
+        _ => false,
+    };
+    let error = if rejects_value { StoreError::rejected(error) } else { StoreError::unavailable(error) };
+
+    // A single call may have caused the error, and it must not fail the other calls of its batch.
+    error.with(Retry::SplitBatch)
+}

@@ -1,0 +1,190 @@
+//! The statements with which a run renews its lease, completes its record or releases it.
+//!
+//! Each of them changes a record only if that record is live, is not completed, and still has the run's
+//! [fencing token](../../../ARCHITECTURE.md#glossary). So a run that a retry has superseded cannot write anything.
+//!
+//! [`records`](super::records) chooses the statement and sends it. The placeholders in braces are explained in
+//! [`statements`](super::statements), and the planner hints in [`batches`](super::batches).
+
+use std::time::Duration;
+
+use sqlx::postgres::PgRow;
+
+use super::{
+    batches::{batch_settings, rows_by_call},
+    protocol::Value,
+};
+use crate::{
+    response::StoredResponse,
+    store::{
+        RecordId, StoreError, Token,
+        batch::{Call, Write, WriteResult, Written},
+        lifetime::purge_after,
+        sql::rows::micros,
+    },
+};
+
+/// What a renewal sends in place of a step list if it has no new steps. [`RENEW`] then keeps the stored list.
+const NO_NEW_STEPS: &[u8] = &[];
+
+/// Renews the leases of a batch, moves each record's expiry by the same amount, and saves new step lists.
+///
+/// A step list that arrives late never replaces a newer one. A lease of zero ends no later than `updated_at`, which
+/// [`UNLESS_ABANDONED`](super::statements::handlers::UNLESS_ABANDONED) relies on. `purge_at` changes only if it would
+/// be too late, or if the record has yet to be marked for the recovery scan.
+pub(super) const RENEW: &str = r"
+update {table} t set
+    lease_until = case when m.term = 0 then statement_timestamp() else {m.term} end,
+    expires_at = {m.life}, updated_at = clock_timestamp(),
+    purge_at = case when t.purge_at between m.purge_at - interval '1 year' and m.purge_at
+        then t.purge_at else m.purge_at end,
+    response_body = case when m.body = '' then t.response_body when {is_late} then t.response_body else m.body end
+from (
+    select m.*, {m.purge} as purge_at from {settings ($8::int8[])[2]},
+        unnest($1::text[], $2::text[], $3::uuid[], $4::bytea[], $5::int8[], $6::int8[], $7::int8[])
+        with ordinality as m(scope, key, token, body, term, life, purge, ord)
+    where m.ord + 0 = m.ord
+    limit ($8::int8[])[1]
+) m
+where t.scope = m.scope and t.idempotency_key = m.key and (t.token = m.token) is true
+    and t.status = 'STARTED' and t.expires_at > clock_timestamp() and {by_index}
+returning m.ord";
+
+pub(super) fn renew_parameters(calls: &[Call], lock_timeout_ms: i64) -> Vec<Value<'_>> {
+    let mut step_lists: Vec<&[u8]> = Vec::with_capacity(calls.len());
+    let mut lease_terms = Vec::with_capacity(calls.len());
+    let mut lifetimes = Vec::with_capacity(calls.len());
+    let mut purge_delays = Vec::with_capacity(calls.len());
+    for call in calls {
+        let Write::Renew(_, lease, steps) = &call.write else { unreachable!("a batch has calls of one kind") };
+        match steps {
+            Some(steps) => step_lists.push(steps.as_encoded()),
+            None => step_lists.push(NO_NEW_STEPS),
+        }
+        lease_terms.push(micros(lease.term));
+        lifetimes.push(micros(lease.life()));
+        purge_delays.push(micros(purge_after(lease.unsettled)));
+    }
+
+    vec![
+        Value::scopes(calls.iter().map(|call| &call.id)),           // $1
+        Value::keys(calls.iter().map(|call| &call.id)),             // $2
+        Value::tokens(calls.iter().map(|call| call.write.token())), // $3
+        Value::Blobs(step_lists),                                   // $4
+        Value::Integers(lease_terms),                               // $5
+        Value::Integers(lifetimes),                                 // $6
+        Value::Integers(purge_delays),                              // $7
+        batch_settings(lock_timeout_ms),                            // $8
+    ]
+}
+
+/// Stores the responses of a batch, and thereby completes their records.
+///
+/// `purge_at` is never later than `expires_at`, and here at most an hour earlier. If it is already in that range, it
+/// stays as it is. Then no indexed column changes, and the new row version needs no new index entries.
+pub(super) const COMPLETE: &str = r"
+update {table} t set
+    status = 'COMPLETED', response_status = m.code, response_body = m.body,
+    expires_at = m.expires, updated_at = clock_timestamp(),
+    purge_at = case when t.purge_at between m.expires - interval '1 hour' and m.expires
+        then t.purge_at else m.expires end
+from (
+    select m.*, {m.retention} as expires
+    from {settings ($7::int8[])[2]}, unnest($1::text[], $2::text[], $3::uuid[], $4::bytea[], $5::int8[], $6::int8[])
+        with ordinality as m(scope, key, token, body, code, retention, ord)
+    where m.ord + 0 = m.ord
+    limit ($7::int8[])[1]
+) m
+where t.scope = m.scope and t.idempotency_key = m.key and (t.token = m.token) is true
+    and t.status = 'STARTED' and t.expires_at > clock_timestamp() and {by_index}
+returning m.ord";
+
+pub(super) fn complete_parameters(calls: &[Call], lock_timeout_ms: i64) -> Vec<Value<'_>> {
+    let mut responses: Vec<&[u8]> = Vec::with_capacity(calls.len());
+    let mut statuses = Vec::with_capacity(calls.len());
+    let mut retentions = Vec::with_capacity(calls.len());
+    for call in calls {
+        let Write::Complete(_, response, retention) = &call.write else {
+            unreachable!("a batch has calls of one kind")
+        };
+        responses.push(response.as_encoded());
+        statuses.push(Some(response.status().as_u16().into()));
+        retentions.push(micros(*retention));
+    }
+
+    vec![
+        Value::scopes(calls.iter().map(|call| &call.id)),           // $1
+        Value::keys(calls.iter().map(|call| &call.id)),             // $2
+        Value::tokens(calls.iter().map(|call| call.write.token())), // $3
+        Value::Blobs(responses),                                    // $4
+        Value::Integers(statuses),                                  // $5
+        Value::Integers(retentions),                                // $6
+        batch_settings(lock_timeout_ms),                            // $7
+    ]
+}
+
+/// Stores one response, and thereby completes its record. It is [`COMPLETE`] without arrays.
+pub(super) const COMPLETE_ONE: &str = r"
+update {table} t set
+    status = 'COMPLETED', response_status = $5::int8, response_body = $4::bytea,
+    expires_at = m.expires, updated_at = clock_timestamp(),
+    purge_at = case when t.purge_at between m.expires - interval '1 hour' and m.expires
+        then t.purge_at else m.expires end
+from (select settings.*, {$6::int8} as expires from {settings $7::int8} offset 0) m
+where t.scope = $1::text and t.idempotency_key = $2::text and t.token = $3::uuid
+    and t.status = 'STARTED' and t.expires_at > clock_timestamp() and {by_index}
+returning 1::int8";
+
+pub(super) fn complete_one_parameters<'a>(
+    id: &'a RecordId,
+    token: Token,
+    response: &'a StoredResponse,
+    retention: Duration,
+    lock_timeout_ms: i64,
+) -> Vec<Value<'a>> {
+    vec![
+        Value::scope(id),                                  // $1
+        Value::key(id),                                    // $2
+        Value::token(token),                               // $3
+        Value::blob(response.as_encoded()),                // $4
+        Value::integer(response.status().as_u16().into()), // $5
+        Value::duration(retention),                        // $6
+        Value::integer(lock_timeout_ms),                   // $7
+    ]
+}
+
+/// Deletes the records of a batch, so that their retries run as new requests.
+///
+/// The statement waits for any transaction that is about to commit a completion, so a successful release proves that
+/// the record was not completed.
+pub(super) const RELEASE: &str = r"
+delete from {table} t
+using (
+    select m.* from {settings ($4::int8[])[2]},
+        unnest($1::text[], $2::text[], $3::uuid[]) with ordinality as m(scope, key, token, ord)
+    where m.ord + 0 = m.ord
+    limit ($4::int8[])[1]
+) m
+where t.scope = m.scope and t.idempotency_key = m.key and (t.token = m.token) is true
+    and t.status = 'STARTED' and t.expires_at > clock_timestamp() and {by_index}
+returning m.ord";
+
+pub(super) fn release_parameters(calls: &[Call], lock_timeout_ms: i64) -> Vec<Value<'_>> {
+    vec![
+        Value::scopes(calls.iter().map(|call| &call.id)),           // $1
+        Value::keys(calls.iter().map(|call| &call.id)),             // $2
+        Value::tokens(calls.iter().map(|call| call.write.token())), // $3
+        batch_settings(lock_timeout_ms),                            // $4
+    ]
+}
+
+/// Returns the outcome of each call, given the rows of any statement of this module. These statements return a row only
+/// for a record that they have written.
+pub(super) fn read_outcomes(rows: Vec<PgRow>, call_count: usize) -> Result<Vec<WriteResult>, StoreError> {
+    let mut outcomes = Vec::with_capacity(call_count);
+    for row in rows_by_call(rows, call_count)? {
+        let is_applied = row.is_some();
+        outcomes.push(Ok(Written::fenced(is_applied)));
+    }
+    Ok(outcomes)
+}

@@ -1,0 +1,84 @@
+//! Removes one batch of expired [records](../../../ARCHITECTURE.md#glossary).
+//!
+//! `ServerStore::purge` calls [`remove_expired`] until it has removed enough records, and halves the size of the batch
+//! after a timeout. The table's `purge_cursor` remembers where the last batch has ended.
+
+use std::sync::atomic::Ordering;
+
+use super::{
+    dialect::Table,
+    protocol::Value,
+    sqlstate::{QUERY_CANCELED, has_code},
+};
+use crate::store::{StoreError, sql::rows::Columns};
+
+/// The cursor with which the purge starts from the oldest record.
+pub(super) const FROM_START: i64 = 0;
+
+/// Removes up to `limit` expired records in one transaction, and returns their number.
+///
+/// Returns `None` if the server has cancelled the statement after the purge time, in which case nothing was removed.
+pub(super) async fn remove_expired(table: &Table, limit: usize) -> Result<Option<usize>, StoreError> {
+    let purge_time = table.dialect.purge_time;
+    let begin = format!("{BEGIN_PURGE}; set local statement_timeout = {}", purge_time.as_millis());
+    let time_limit = purge_time.saturating_add(table.statement_time);
+    let values = purge_parameters(limit, table.purge_cursor.load(Ordering::Relaxed));
+
+    let session = table.acquire().await?;
+    let rows = match table.fetch_in_transaction(session, begin, time_limit, |all| &all.purge, &values).await? {
+        Ok(rows) => rows,
+        Err(error) if has_code(&error, QUERY_CANCELED) => return Ok(None),
+        Err(error) => return Err(table.failed(error)),
+    };
+
+    let row = rows.first().ok_or_else(|| StoreError::unavailable("the purge returned no row"))?;
+    let removed = row.number(REMOVED_COUNT_COLUMN)?.unwrap_or(0);
+    let removed = usize::try_from(removed).unwrap_or(0);
+    let last_purge_at = row.number(LAST_PURGE_AT_COLUMN)?.unwrap_or(FROM_START);
+
+    // The purge skips rows that others have locked, so after the last record it starts again from the beginning.
+    let may_have_more = removed == limit;
+    let cursor = if may_have_more { last_purge_at } else { FROM_START };
+    table.purge_cursor.store(cursor, Ordering::Relaxed);
+    Ok(Some(removed))
+}
+
+/// Begins the transaction of a purge. Without these settings, the planner might read the whole table to join it with
+/// the batch.
+const BEGIN_PURGE: &str =
+    "begin; set local enable_hashjoin = off; set local enable_mergejoin = off; set local enable_seqscan = off";
+
+/// Removes expired records by the index on `purge_at`, and skips those that others are removing.
+///
+/// The statement uses `now()`, because `clock_timestamp()` cannot be an index condition. A locked row keeps its `ctid`,
+/// so it is deleted by its `ctid` without another primary key lookup. Its scope and key let the server choose the
+/// partition.
+///
+/// Each batch begins where the last one ended. While another session has an old snapshot open, the index keeps the
+/// entries of removed records, and each batch would otherwise read all of them again.
+pub(super) const PURGE: &str = r"
+with due as materialized (
+    select scope, idempotency_key, ctid from {table}
+    where purge_at <= now() and expires_at <= now()
+        and purge_at >= timestamptz 'epoch' + $2::int8 * interval '1 microsecond'
+    order by purge_at limit $1::int8
+    for update skip locked
+), removed as (
+    delete from {table} t using due
+    where t.ctid = due.ctid and t.scope = due.scope and t.idempotency_key = due.idempotency_key
+        and t.expires_at <= now()
+    returning t.purge_at
+)
+select count(*), floor(extract(epoch from max(purge_at)) * 1000000)::int8 from removed";
+
+const REMOVED_COUNT_COLUMN: usize = 0;
+const LAST_PURGE_AT_COLUMN: usize = 1;
+
+/// Lists the parameters of [`PURGE`]. `cursor` is the `purge_at` at which to begin, in microseconds since 1970.
+pub(super) fn purge_parameters(limit: usize, cursor: i64) -> [Value<'static>; 2] {
+    let limit = i64::try_from(limit).unwrap_or(i64::MAX);
+    [
+        Value::integer(limit),  // $1
+        Value::integer(cursor), // $2
+    ]
+}
