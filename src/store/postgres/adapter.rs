@@ -1,8 +1,8 @@
-//! Implements the store traits for `PostgresStore`, mostly by delegating to `ServerStore`.
+//! Implements the store traits for `PostgresStore`, and sends the statements of its listings.
+//!
+//! `Store` and `Inspect` forward to the `ServerStore` that this store shares with MySQL. For a listing, `sql::listing`
+//! decides where a page begins and reads its rows, and calls [`Listing`] to fetch them.
 
-use std::time::Duration;
-
-use async_trait::async_trait;
 use sqlx::postgres::PgRow;
 
 use super::{
@@ -11,154 +11,41 @@ use super::{
     session::Session,
     statements::{BEGIN_LIST, Statement, Statements},
 };
-use crate::{
-    response::StoredResponse,
-    store::{
-        Claim, Claimed, Cursor, Fenced, Filter, Inspect, Keeping, Lease, Page, ReceiptStatement, Record, RecordId,
-        Store, StoreError, Token,
-        batch::Write,
-        scan::Marks,
-        sql::{
-            listing::{self, Listing, Window},
-            rows::Position,
-            server::{Change, MAINTENANCE_TIMEOUT},
-        },
+use crate::store::{
+    Filter, StoreError,
+    scan::Marks,
+    sql::{
+        listing::{Listing, Window},
+        rows::Position,
+        server::{MAINTENANCE_TIMEOUT, impl_store_traits},
     },
 };
 
-#[async_trait]
-impl Store for PostgresStore {
-    /// Takes one round trip, or more if the record exists.
-    async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.body.claim(id, claim).await
-    }
-
-    async fn renew(
-        &self,
-        id: &RecordId,
-        token: Token,
-        lease: Lease,
-        steps: Option<&StoredResponse>,
-    ) -> Result<Fenced, StoreError> {
-        self.body.writes.fenced(id, Write::Renew(token, lease, steps.cloned())).await
-    }
-
-    async fn complete(
-        &self,
-        id: &RecordId,
-        token: Token,
-        response: &StoredResponse,
-        retention: Duration,
-    ) -> Result<Fenced, StoreError> {
-        self.body.writes.fenced(id, Write::Complete(token, response.clone(), retention)).await
-    }
-
-    async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.body.writes.fenced(id, Write::Release(token)).await
-    }
-
-    async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.body.lookup(id).await
-    }
-
-    /// Removes records in batches, none of which takes longer than the purge time.
-    async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-        self.body.purge(limit).await
-    }
-
-    async fn keeps_receipts(&self) -> Result<bool, StoreError> {
-        self.body.keeps_receipts().await
-    }
-
-    fn receipt_statement(
-        &self,
-        id: &RecordId,
-        token: Token,
-        name_hash: &str,
-        receipt: &StoredResponse,
-    ) -> Result<ReceiptStatement, StoreError> {
-        Ok(self.body.table.receipt_statement(id, token, name_hash, receipt))
-    }
-
-    async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        self.body.receipts(id, token, None).await
-    }
-
-    async fn find_receipt(
-        &self,
-        id: &RecordId,
-        token: Token,
-        name_hash: &str,
-    ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        self.body.receipts(id, token, Some(name_hash)).await
-    }
-
-    async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        self.body.replace_token(id, claim).await
-    }
-
-    async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
-        self.body.change_completed(id, token, Change::Erase(replacement.clone())).await
-    }
-
-    async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.body.change_completed(id, token, Change::Forget).await
-    }
-
-    async fn amend(
-        &self,
-        id: &RecordId,
-        token: Token,
-        new_token: Token,
-        response: &StoredResponse,
-        retention: Duration,
-    ) -> Result<Fenced, StoreError> {
-        let change = Change::Amend { token: new_token, response: response.clone(), retention };
-        self.body.change_completed(id, token, change).await
-    }
-
-    fn as_inspect(&self) -> Option<&dyn Inspect> {
-        Some(self)
-    }
-}
-
-#[async_trait]
-impl Inspect for PostgresStore {
-    async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
-        listing::list(self, filter, after, limit).await
-    }
-
-    fn keep_abandoned<'a>(&'a self, id: &'a RecordId, token: Token, unsettled: Duration) -> Option<Keeping<'a>> {
-        Some(Box::pin(self.body.keep(id, token, unsettled)))
-    }
-}
+impl_store_traits!(
+    PostgresStore,
+    purge_doc = "Removes records in batches, none of which takes longer than the purge time."
+);
 
 impl Listing for PostgresStore {
     type Row = PgRow;
 
     const MARKS: Marks = Marks::AtRenewal;
 
-    async fn by_key(&self, filter: &Filter, place: Position, limit: i64) -> Result<Vec<PgRow>, StoreError> {
-        let is_unbounded = filter.wanted_scope().is_none();
-        let values = [
-            Value::Texts(vec![place.scope.into()]),
-            Value::Texts(vec![place.key.into()]),
-            Value::Texts(vec![if is_unbounded { "".into() } else { place.last.into() }]),
-            Value::Integers(vec![Some(limit)]),
-            Value::Integers(vec![Some(is_unbounded.into())]),
-        ];
+    async fn by_key(&self, filter: &Filter, after: Position, limit: i64) -> Result<Vec<PgRow>, StoreError> {
+        let values = list_parameters(filter, after, limit);
         let session = self.body.table.acquire_for_listing(filter).await?;
-        self.fetch_list(session, |all| &all.list, &values).await
+        self.fetch_list(session, |statements| &statements.list, &values).await
     }
 
     async fn by_purge_at(&self, window: Window, limit: i64) -> Result<Vec<PgRow>, StoreError> {
-        let values = [Some(window.start), window.end, Some(window.reached), Some(limit)];
+        let values = list_by_purge_at_parameters(window, limit);
         let session = self.body.table.acquire().await?;
-        self.fetch_list(session, |all| &all.list_by_purge_at, &values.map(|value| Value::Integers(vec![value]))).await
+        self.fetch_list(session, |statements| &statements.list_by_purge_at, &values).await
     }
 }
 
 impl PostgresStore {
+    /// Sends the statement of a listing, in a transaction with the planner settings of [`BEGIN_LIST`].
     async fn fetch_list(
         &self,
         session: Session,
@@ -167,7 +54,31 @@ impl PostgresStore {
     ) -> Result<Vec<PgRow>, StoreError> {
         let table = &self.body.table;
         let time_limit = table.statement_time.max(MAINTENANCE_TIMEOUT);
-        let rows = table.fetch_in_transaction(session, BEGIN_LIST.to_owned(), time_limit, statement, values).await?;
-        rows.map_err(|error| table.failed(error))
+        let result = table.fetch_in_transaction(session, BEGIN_LIST.to_owned(), time_limit, statement, values).await?;
+        result.map_err(|error| table.failed(error))
     }
+}
+
+/// Returns the parameters of the statement `LIST`.
+fn list_parameters(filter: &Filter, after: Position, limit: i64) -> [Value<'static>; 5] {
+    // No text sorts last in every encoding, so a listing of all scopes has a flag instead of a last scope.
+    let lists_all_scopes = filter.wanted_scope().is_none();
+    let last_scope = if lists_all_scopes { String::new() } else { after.last };
+    [
+        Value::Texts(vec![after.scope.into()]),               // $1
+        Value::Texts(vec![after.key.into()]),                 // $2
+        Value::Texts(vec![last_scope.into()]),                // $3
+        Value::Integers(vec![Some(limit)]),                   // $4
+        Value::Integers(vec![Some(lists_all_scopes.into())]), // $5
+    ]
+}
+
+/// Returns the parameters of the statement `LIST_BY_PURGE_AT`.
+fn list_by_purge_at_parameters(window: Window, limit: i64) -> [Value<'static>; 4] {
+    [
+        Value::Integers(vec![Some(window.start)]),   // $1
+        Value::Integers(vec![window.end]),           // $2
+        Value::Integers(vec![Some(window.reached)]), // $3
+        Value::Integers(vec![Some(limit)]),          // $4
+    ]
 }

@@ -1,7 +1,10 @@
 //! Reads the records of concurrent lookups in one statement.
 //!
-//! Each run that takes over a record looks it up. After a crash, separate lookups would therefore take all connections,
-//! also from the claims of new keys and from the application.
+//! Each run that [takes over](../../../../ARCHITECTURE.md#glossary) a record looks it up. After a crash, separate
+//! lookups would therefore take all connections, also from the claims of new keys and from the application.
+//!
+//! `ServerStore` passes each lookup to [`Lookups`], which collects them while it waits for a connection, and then calls
+//! [`Records::lookup`]. That statement omits large responses, which further statements read afterwards.
 
 use std::{collections::VecDeque, iter, sync::Arc};
 
@@ -18,21 +21,22 @@ use crate::store::{
     },
 };
 
-/// How many bytes of responses one statement reads for several lookups. A larger reply could time out, which would fail
-/// all of them.
+/// How many bytes of responses one statement reads for several lookups.
+///
+/// A larger reply could time out, which would fail all of those lookups.
 const MAX_SHARED_BYTES: i64 = 1 << 20;
 
 /// The size limit that omits no response.
 const ANY_SIZE: i64 = i64::MAX;
 
-/// What the caller of a lookup gets.
-type Found = Result<Option<Record>, StoreError>;
+/// What the caller of a lookup gets: the record, or `None` if it is absent or has expired.
+type LookupResult = Result<Option<Record>, StoreError>;
 
 /// What a statement has returned for one lookup.
 #[derive(Clone)]
 pub(crate) enum Lookup {
     /// The result for the caller.
-    Finished(Found),
+    Finished(LookupResult),
     /// The statement has omitted the record's response or step list, which has this size.
     TooLarge { bytes: i64 },
 }
@@ -54,65 +58,73 @@ impl Lookup {
 /// The lookups of a store and its clones that wait for a connection.
 #[derive(Default)]
 pub(super) struct Lookups {
-    /// The first is used until the store moves to its [thread](crate::store::home), and the second one after that.
-    next: [NextBatch<RecordId, Found>; 2],
+    /// The batch that a new lookup joins. The first element is used until the store moves to its
+    /// [thread](crate::store::home), and the second one after that.
+    next_batch: [NextBatch<RecordId, LookupResult>; 2],
 }
 
 /// A lookup that has no result yet.
-struct Waiting {
+struct PendingLookup {
     id: RecordId,
-    caller: oneshot::Sender<Found>,
+    caller: oneshot::Sender<LookupResult>,
 }
 
 /// A lookup whose response was too large for its first statement.
-struct Large {
-    lookup: Waiting,
-    bytes: i64,
+struct LargeLookup {
+    lookup: PendingLookup,
+    response_bytes: i64,
 }
 
 impl Lookups {
     /// Reads a record together with all other lookups that wait for a connection.
-    pub(super) async fn look_up<D: Records>(&self, table: &Arc<Table<D>>, id: &RecordId) -> Found {
-        let (caller, found) = oneshot::channel();
-        let next = &self.next[usize::from(table.home().enter())];
-        if let Some(batch) = next.enqueue(id.clone(), caller) {
-            table.home().spawn(send_batch(Arc::clone(table), batch));
+    pub(super) async fn look_up<D: Records>(&self, table: &Arc<Table<D>>, id: &RecordId) -> LookupResult {
+        let (caller, receiver) = oneshot::channel();
+        let has_moved = table.home().enter();
+        let next_batch = &self.next_batch[usize::from(has_moved)];
+        if let Some(new_batch) = next_batch.enqueue(id.clone(), caller) {
+            table.home().spawn(send_batch(Arc::clone(table), new_batch));
         }
-        let found = found.await.map_err(StoreError::unavailable)?;
-        if !found.as_ref().is_err_and(may_be_caused_by_another_record) {
-            return found;
+
+        let result = receiver.await.map_err(StoreError::unavailable)?;
+        let may_succeed_alone = result.as_ref().is_err_and(may_be_caused_by_another_record);
+        if !may_succeed_alone {
+            return result;
         }
-        let (caller, found) = oneshot::channel();
-        table.home().spawn(send_alone(Arc::clone(table), Waiting { id: id.clone(), caller }));
-        found.await.map_err(StoreError::unavailable)?
+
+        let (caller, receiver) = oneshot::channel();
+        table.home().spawn(send_alone(Arc::clone(table), PendingLookup { id: id.clone(), caller }));
+        receiver.await.map_err(StoreError::unavailable)?
     }
 }
 
-/// Returns whether a statement may have failed because of one of its records, such as a locked row on a server whose
-/// reads wait for locks.
+/// Returns whether a statement may have failed because of just one of its records.
+///
+/// An example is a locked row on a server whose reads wait for locks.
 fn may_be_caused_by_another_record(error: &StoreError) -> bool {
     matches!(error.retry(), Retry::SplitBatch | Retry::RowLocked | Retry::Conflict)
 }
 
-/// Sends a batch, which further lookups can join until it has a connection. Records with large responses follow in
-/// further statements, the smallest first, so that a large response neither delays nor fails a smaller one.
-async fn send_batch<D: Records>(table: Arc<Table<D>>, batch: Arc<Batch<RecordId, Found>>) {
+/// Sends a batch of lookups, and gives each caller its result.
+async fn send_batch<D: Records>(table: Arc<Table<D>>, batch: Arc<Batch<RecordId, LookupResult>>) {
+    // The batch is taken only afterwards, so further lookups can join it during the wait for a connection.
     let session = table.acquire().await;
     let reads = batch.take();
-    let mut lookups = Vec::new();
-    for (id, caller) in iter::zip(reads.wanted, reads.callers) {
-        lookups.push(Waiting { id, caller });
-    }
+    let lookups: Vec<_> =
+        iter::zip(reads.wanted, reads.callers).map(|(id, caller)| PendingLookup { id, caller }).collect();
+
     let max_bytes = match lookups.len() {
+        // All callers are gone.
         0 => return,
         1 => ANY_SIZE,
         count => MAX_SHARED_BYTES / count as i64,
     };
-    let mut large = send(&table, session, lookups, max_bytes).await;
-    large.sort_by_key(|large| large.bytes);
-    let mut large = VecDeque::from(large);
+    let mut large_lookups = send(&table, session, lookups, max_bytes).await;
+
+    // The smallest responses are read first, so that a large response neither delays nor fails a smaller one.
+    large_lookups.sort_by_key(|large| large.response_bytes);
+    let mut remaining = VecDeque::from(large_lookups);
     loop {
-        let group = take_group(&mut large);
+        let group = take_group(&mut remaining);
         if group.is_empty() {
             return;
         }
@@ -121,14 +133,15 @@ async fn send_batch<D: Records>(table: Arc<Table<D>>, batch: Arc<Batch<RecordId,
 }
 
 /// Takes the next lookups whose responses fit into one statement, and at least one. Skips those whose caller is gone.
-fn take_group(large: &mut VecDeque<Large>) -> Vec<Waiting> {
-    large.retain(|large| !large.lookup.caller.is_closed());
+fn take_group(remaining: &mut VecDeque<LargeLookup>) -> Vec<PendingLookup> {
+    remaining.retain(|large| !large.lookup.caller.is_closed());
+
     let mut group = Vec::new();
-    let mut bytes = 0;
-    while let Some(next) = large.pop_front() {
-        bytes += next.bytes;
-        if bytes > MAX_SHARED_BYTES && !group.is_empty() {
-            large.push_front(next);
+    let mut group_bytes = 0;
+    while let Some(next) = remaining.pop_front() {
+        group_bytes += next.response_bytes;
+        if group_bytes > MAX_SHARED_BYTES && !group.is_empty() {
+            remaining.push_front(next);
             break;
         }
         group.push(next.lookup);
@@ -137,31 +150,36 @@ fn take_group(large: &mut VecDeque<Large>) -> Vec<Waiting> {
 }
 
 /// Sends a lookup in a statement of its own.
-async fn send_alone<D: Records>(table: Arc<Table<D>>, lookup: Waiting) {
-    let session = table.acquire_in_turn(&lookup.caller, Ping::Send).await;
+async fn send_alone<D: Records>(table: Arc<Table<D>>, lookup: PendingLookup) {
+    let session = table.acquire_with_permit(&lookup.caller, Ping::Send).await;
     send(&table, session, vec![lookup], ANY_SIZE).await;
 }
 
 /// Sends one statement, and gives the callers their results. Returns the lookups whose response exceeds `max_bytes`.
+///
+/// If acquiring the session has failed, each caller gets that error.
 async fn send<D: Records>(
     table: &Table<D>,
     session: Result<Session<D::Database>, StoreError>,
-    lookups: Vec<Waiting>,
+    lookups: Vec<PendingLookup>,
     max_bytes: i64,
-) -> Vec<Large> {
-    let ids = Vec::from_iter(lookups.iter().map(|lookup| &lookup.id));
-    let results = match session {
+) -> Vec<LargeLookup> {
+    let ids: Vec<_> = lookups.iter().map(|lookup| &lookup.id).collect();
+    let reply = match session {
         Ok(mut session) => D::lookup(table, &mut session, &ids, max_bytes).await,
         Err(error) => Err(error),
     };
-    let results = results.unwrap_or_else(|error| vec![Lookup::Finished(Err(error)); lookups.len()]);
-    let mut large = Vec::new();
-    for (lookup, result) in iter::zip(lookups, results) {
-        match result {
-            // The caller may be gone.
-            Lookup::Finished(found) => drop(lookup.caller.send(found)),
-            Lookup::TooLarge { bytes } => large.push(Large { lookup, bytes }),
+    let outcomes = reply.unwrap_or_else(|error| vec![Lookup::Finished(Err(error)); lookups.len()]);
+
+    let mut large_lookups = Vec::new();
+    for (lookup, outcome) in iter::zip(lookups, outcomes) {
+        match outcome {
+            Lookup::Finished(result) => {
+                // The caller may be gone.
+                let _ = lookup.caller.send(result);
+            }
+            Lookup::TooLarge { bytes } => large_lookups.push(LargeLookup { lookup, response_bytes: bytes }),
         }
     }
-    large
+    large_lookups
 }
