@@ -1,43 +1,95 @@
-//! Writes values into statements, and reads the replies.
+//! Builds the text messages that the store sends to the server, and reads their replies.
 //!
-//! Statements are sent as text, several in one round trip. Their values are hexadecimal or decimal literals, which mean
-//! the same in every server mode and character set. So nothing has to be prepared, and proxies do not have to keep
-//! prepared statements.
+//! A [`Message`] holds several statements, which take one round trip together. Their values are hexadecimal or decimal
+//! literals, which mean the same in every SQL mode and character set. So nothing has to be prepared, and proxies do not
+//! have to keep prepared statements.
+//!
+//! The other modules write their statements as templates. In a template, `?` stands for the next [`Value`], `{at}` for
+//! the current time plus the next value in microseconds, and `{table}` for the quoted name of the records table.
 
-use std::{fmt::Write, sync::Arc};
+use std::{fmt::Write, mem, sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
 use sqlx::{AssertSqlSafe, Either, Error, MySqlConnection, mysql::MySqlRow};
 
-use super::statements::{RESTORE, TAG, fragment};
-use crate::fingerprint::hex;
+use crate::{
+    fingerprint::hex,
+    response::StoredResponse,
+    store::{Token, sql::rows::micros},
+};
 
-/// A value in a statement.
+/// Shows in the server's process list and logs which application a statement belongs to.
+pub(super) const TAG: &str = "/* tower-idempotency */ ";
+
+/// The duration that stands for forever, in microseconds.
+///
+/// MySQL has no infinite date, and its dates end with the year 9999. So statements treat each time from the year 9000
+/// on as forever.
+pub(super) const FOREVER_MICROS: i64 = 7500 * 365 * 24 * 60 * 60 * 1_000_000;
+
+/// The template that `{at}` stands for. Times are in UTC, whatever the time zone of the session.
+const AT: &str = "utc_timestamp(6) + interval ? microsecond";
+
+/// The value for one placeholder of a template.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Value<'a> {
     Bytes(&'a [u8]),
     Number(i64),
-    /// A value that depends on the record's fencing token. Each pair is a token and its value.
-    ByToken(&'a [[Value<'a>; 2]]),
+    /// A `case` expression that gives each row the value for its fencing token.
+    ByToken(&'a [TokenCase<'a>]),
+}
+
+/// One branch of a [`Value::ByToken`].
+#[derive(Debug)]
+pub(super) struct TokenCase<'a> {
+    pub(super) token: &'a Token,
+    pub(super) value: Value<'a>,
+}
+
+impl<'a> Value<'a> {
+    pub(super) fn text(text: &'a str) -> Self {
+        Self::Bytes(text.as_bytes())
+    }
+
+    pub(super) fn token(token: &'a Token) -> Self {
+        Self::Bytes(token.as_uuid().as_bytes())
+    }
+
+    /// Returns a duration in whole microseconds, rounded up and limited to what a date can hold.
+    pub(super) fn duration(duration: Duration) -> Self {
+        Self::Number(micros(duration).unwrap_or(FOREVER_MICROS))
+    }
+
+    /// Returns the HTTP status code of a response.
+    pub(super) fn status_of(response: &StoredResponse) -> Self {
+        Self::Number(response.status().as_u16().into())
+    }
 }
 
 /// Statements that are sent together in one round trip.
 #[derive(Clone, Default)]
 pub(super) struct Message {
-    /// The quoted name of the table.
+    /// The quoted name of the records table.
     table: Arc<str>,
     text: String,
+    /// The number of statements, without those that were appended or prepended as plain text.
     statements: usize,
     /// The bytes of all values, if they must stay out of the text. They are then sent first, into a session variable.
-    hidden: Option<Vec<u8>>,
-    has_settings: bool,
+    hidden_values: Option<Vec<u8>>,
+    /// Whether the session still has the store's settings if this message fails.
+    uses_store_settings: bool,
 }
 
 impl Message {
-    pub(super) fn new(table: &Arc<str>, hides_values: bool) -> Self {
-        let table = Arc::clone(table);
-        let text = String::with_capacity(1024);
-        Self { table, text, statements: 0, hidden: hides_values.then(Vec::new), has_settings: false }
+    /// Starts an empty message for the table with this quoted name.
+    pub(super) fn new(table: &Arc<str>) -> Self {
+        Self {
+            table: Arc::clone(table),
+            text: String::with_capacity(1024),
+            statements: 0,
+            hidden_values: None,
+            uses_store_settings: false,
+        }
     }
 
     /// Returns a message whose text is complete, and contains no keys or responses.
@@ -45,94 +97,77 @@ impl Message {
         Self { text: text.into(), statements: 1, ..Self::default() }
     }
 
-    /// Adds a statement. The values replace the placeholders of its template, in order.
-    pub(super) fn then<'a>(mut self, template: &str, values: impl IntoIterator<Item = Value<'a>>) -> Self {
-        self.statements += 1;
-        let separator = if self.statements > 1 { "; " } else { "" };
-        self.text(separator).text(TAG).fill(template, values)
-    }
-
-    /// Continues the last statement with a template.
-    pub(super) fn fill<'a>(mut self, template: &str, values: impl IntoIterator<Item = Value<'a>>) -> Self {
-        self.expand(template, &mut values.into_iter());
+    /// Sets whether keys and responses stay out of the text, which may be logged. Call this before adding a statement.
+    pub(super) fn hiding_values(mut self, hides_values: bool) -> Self {
+        self.hidden_values = hides_values.then(Vec::new);
         self
     }
 
-    /// Only templates are parsed, never the output, because a database name may contain any character.
-    fn expand<'a>(&mut self, mut template: &str, values: &mut impl Iterator<Item = Value<'a>>) {
-        while let Some(at) = template.bytes().position(|byte| byte == b'?' || byte == b'{') {
-            self.text.push_str(&template[..at]);
-            let end = if template[at..].starts_with('?') { at } else { template.find('}').expect("braces are closed") };
-            match &template[at..=end] {
-                "?" => self.write(values.next().expect("each placeholder has a value")),
-                "{table}" => self.text.push_str(&self.table),
-                word => self.expand(fragment(word), values),
-            }
-            template = &template[end + 1..];
+    /// Adds a statement. The values replace the placeholders of its template, in order.
+    pub(super) fn statement(mut self, template: &str, values: &[Value<'_>]) -> Self {
+        if self.statements > 0 {
+            self.text.push_str("; ");
         }
-        self.text.push_str(template);
+        self.statements += 1;
+        self.append_text(TAG).append(template, values)
     }
 
-    fn write(&mut self, value: Value<'_>) {
-        let _ = match (value, &mut self.hidden) {
-            // In Oracle mode, an empty part of the variable would be null.
-            (Value::Bytes(bytes), Some(hidden)) if !bytes.is_empty() => {
-                let start = hidden.len() + 1;
-                hidden.extend(bytes);
-                write!(self.text, "substring(@tower_idempotency, {start}, {})", bytes.len())
-            }
-            (Value::Bytes(bytes), _) => write!(self.text, "x'{}'", hex(bytes)),
-            (Value::Number(number), _) => write!(self.text, "{number}"),
-            (Value::ByToken(cases), _) => {
-                self.text.push_str("case token");
-                cases.iter().for_each(|case| self.expand(" when ? then ?", &mut case.iter().copied()));
-                self.text.write_str(" end")
-            }
-        };
+    /// Continues the last statement. The values replace the placeholders of the template, in order.
+    pub(super) fn append(mut self, template: &str, values: &[Value<'_>]) -> Self {
+        self.write_template(template, values);
+        self
     }
 
-    /// Appends text as it is.
-    pub(super) fn text(mut self, text: &str) -> Self {
+    /// Calls `append_item` for each item, and puts the separator between the items.
+    pub(super) fn append_list<T>(
+        mut self,
+        items: impl IntoIterator<Item = T>,
+        separator: &str,
+        append_item: impl Fn(Self, T) -> Self,
+    ) -> Self {
+        for (index, item) in items.into_iter().enumerate() {
+            if index > 0 {
+                self.text.push_str(separator);
+            }
+            self = append_item(self, item);
+        }
+        self
+    }
+
+    /// Appends text as it is, without looking for placeholders.
+    pub(super) fn append_text(mut self, text: &str) -> Self {
         self.text.push_str(text);
         self
     }
 
-    /// Writes each item, with a separator between them.
-    pub(super) fn join<T>(
-        self,
-        items: impl IntoIterator<Item = T>,
-        separator: &str,
-        write: impl Fn(Self, T) -> Self,
-    ) -> Self {
-        items
-            .into_iter()
-            .enumerate()
-            .fold(self, |all, (at, item)| write(all.text(if at > 0 { separator } else { "" }), item))
-    }
-
-    /// Puts text in front of everything else.
-    pub(super) fn after(mut self, text: &str) -> Self {
+    /// Puts text in front of everything else, without looking for placeholders.
+    pub(super) fn prepend_text(mut self, text: &str) -> Self {
         self.text.insert_str(0, text);
         self
     }
 
-    /// Starts the message with `SETTINGS`, whose limits are filled in.
-    pub(super) fn after_settings(self, settings: &str) -> Self {
-        Self { has_settings: true, ..self.after("; ").after(settings) }
+    /// Puts SQL in front of everything else, and ends that SQL with a semicolon.
+    pub(super) fn preceded_by(self, sql: &str) -> Self {
+        self.prepend_text("; ").prepend_text(sql)
     }
 
-    /// Ends the message with `RESTORE`.
-    pub(super) fn restoring_settings(self) -> Self {
-        Self { has_settings: true, ..self.text("; ").text(RESTORE) }
+    /// Ends the last statement with a semicolon, and appends more SQL.
+    pub(super) fn followed_by(self, sql: &str) -> Self {
+        self.append_text("; ").append_text(sql)
     }
 
-    /// Returns whether the session still has the store's settings if this message fails.
-    pub(super) fn has_settings(&self) -> bool {
-        self.has_settings
+    /// Notes that the session's own settings have to be restored if this message fails.
+    pub(super) fn using_store_settings(mut self) -> Self {
+        self.uses_store_settings = true;
+        self
+    }
+
+    pub(super) fn uses_store_settings(&self) -> bool {
+        self.uses_store_settings
     }
 
     pub(super) fn hides_values(&self) -> bool {
-        self.hidden.is_some()
+        self.hidden_values.is_some()
     }
 
     pub(super) fn is_one_statement(&self) -> bool {
@@ -141,46 +176,104 @@ impl Message {
 
     /// Returns the size of the message. Hidden values count as if they were in the text, so the same limits apply.
     pub(super) fn bytes(&self) -> usize {
-        self.text.len() + 2 * self.hidden.as_ref().map_or(0, Vec::len)
+        let hidden_bytes = self.hidden_values.as_ref().map_or(0, Vec::len);
+        self.text.len() + 2 * hidden_bytes
     }
 
     /// Sends the statements, and returns one reply for each.
     pub(super) async fn send(self, connection: &mut MySqlConnection) -> Result<Vec<Reply>, Error> {
-        let Some(bytes) = self.hidden.filter(|bytes| !bytes.is_empty()) else {
+        let Some(hidden_values) = self.hidden_values.filter(|bytes| !bytes.is_empty()) else {
             return execute(connection, self.text).await;
         };
-        sqlx::query("set @tower_idempotency = cast(? as binary)").bind(bytes).execute(&mut *connection).await?;
+
+        sqlx::query("set @tower_idempotency = cast(? as binary)").bind(hidden_values).execute(&mut *connection).await?;
         let mut replies = execute(connection, self.text + "; set @tower_idempotency = null").await?;
+        // The caller expects no reply for the statement that clears the variable.
         replies.pop();
         Ok(replies)
     }
+
+    /// Writes a template, and replaces its placeholders.
+    ///
+    /// The written text is never parsed again, because a database name may contain any character.
+    fn write_template(&mut self, template: &str, values: &[Value<'_>]) {
+        let mut values = values.iter().copied();
+        let mut rest = template;
+        while let Some(start) = rest.bytes().position(|byte| byte == b'?' || byte == b'{') {
+            self.text.push_str(&rest[..start]);
+            let (placeholder, after_placeholder) = split_placeholder(&rest[start..]);
+            match placeholder {
+                "?" => self.write_value(values.next().expect("each placeholder has a value")),
+                "{at}" => self.write_template(AT, &[values.next().expect("each placeholder has a value")]),
+                "{table}" => self.text.push_str(&self.table),
+                _ => unreachable!("no template has the word {placeholder}"),
+            }
+            rest = after_placeholder;
+        }
+        self.text.push_str(rest);
+    }
+
+    fn write_value(&mut self, value: Value<'_>) {
+        match value {
+            Value::Bytes(bytes) => self.write_bytes(bytes),
+            Value::Number(number) => {
+                // Writing to a `String` cannot fail.
+                let _ = write!(self.text, "{number}");
+            }
+            Value::ByToken(cases) => {
+                self.text.push_str("case token");
+                for case in cases {
+                    self.write_template(" when ? then ?", &[Value::token(case.token), case.value]);
+                }
+                self.text.push_str(" end");
+            }
+        }
+    }
+
+    /// Writes bytes as a literal, or as a part of the session variable that holds the hidden values.
+    fn write_bytes(&mut self, bytes: &[u8]) {
+        // In Oracle mode, an empty part of the variable would be null, so an empty value is always a literal.
+        if let Some(hidden_values) = &mut self.hidden_values
+            && !bytes.is_empty()
+        {
+            // SQL counts positions from 1.
+            let start = hidden_values.len() + 1;
+            hidden_values.extend_from_slice(bytes);
+            let _ = write!(self.text, "substring(@tower_idempotency, {start}, {})", bytes.len());
+        } else {
+            let _ = write!(self.text, "x'{}'", hex(bytes));
+        }
+    }
+}
+
+/// Splits a text that starts with a placeholder into that placeholder and the text after it.
+fn split_placeholder(text: &str) -> (&str, &str) {
+    let length = if text.starts_with('?') { 1 } else { text.find('}').expect("braces are closed") + 1 };
+    text.split_at(length)
 }
 
 /// The reply to one statement.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Reply {
+    /// The number of rows that the statement has inserted, updated or deleted.
     pub(super) affected: u64,
     pub(super) rows: Vec<MySqlRow>,
 }
 
+/// Sends SQL text, and returns one reply for each of its statements.
 async fn execute(connection: &mut MySqlConnection, statements: String) -> Result<Vec<Reply>, Error> {
     let mut stream = sqlx::raw_sql(AssertSqlSafe(statements)).fetch_many(connection);
-    let mut replies = vec![Reply::default()];
+    let mut replies = Vec::new();
+    let mut rows = Vec::new();
+
+    // For each statement, the stream yields the rows and then a summary.
     while let Some(item) = stream.next().await {
         match item? {
-            Either::Left(done) => {
-                if let Some(reply) = replies.last_mut() {
-                    reply.affected = done.rows_affected();
-                }
-                replies.push(Reply::default());
-            }
-            Either::Right(row) => {
-                if let Some(reply) = replies.last_mut() {
-                    reply.rows.push(row);
-                }
+            Either::Right(row) => rows.push(row),
+            Either::Left(summary) => {
+                replies.push(Reply { affected: summary.rows_affected(), rows: mem::take(&mut rows) });
             }
         }
     }
-    replies.pop();
     Ok(replies)
 }

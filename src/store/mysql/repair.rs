@@ -1,5 +1,9 @@
 //! Adds missing indexes and constraints to the tables, without blocking writes.
 //!
+//! A table that was swapped or restored may have lost them. A migration calls [`Table::repair`], which reads the
+//! definitions of the tables, makes the most urgent change, and repeats that until nothing is missing. The store's
+//! `check` calls [`Table::check_structure`], which only reports what is missing.
+//!
 //! Writes queue behind a request for a metadata lock. So on MariaDB, a migration usually does not wait for that lock at
 //! all. On MySQL, it waits for one second, which is the server's minimum.
 
@@ -8,9 +12,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{
-    protocol::Message,
-    session::{NO_SUCH_TABLE, Table, number_of},
-    statements::{SETTINGS, TAG},
+    dialect::{Product, Table},
+    errors::{NO_SUCH_TABLE, TABLE_ACCESS_DENIED, error_number},
+    protocol::{Message, TAG},
+    settings::{self, Timeouts},
 };
 use crate::store::{
     StoreError,
@@ -24,184 +29,329 @@ use crate::store::{
     },
 };
 
-const TOKEN_COMMENT: &str = "the run that owns the record";
+/// More changes than a migration ever needs. The limit prevents an ineffective change from being repeated forever.
+const MAX_CHANGES: u32 = 32;
 
-/// Appended to the comment of the column `token` if a receipts table exists. The server hides that table from a user
-/// who has no privileges on it.
-const HAS_RECEIPTS: &str = ", and may add receipts";
+/// On MariaDB, one in this many tries waits for the metadata lock, because a busy table may never be unlocked.
+const TRIES_PER_LOCK_WAIT: u32 = 20;
 
-pub(super) const TABLE_DENIED: u16 = 1142;
+/// How long the store waits for one change, which may build an index on a large table.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The errors for a constraint name that is already taken.
 const NAME_TAKEN: [u16; 5] = [1005, 1022, 1061, 1823, 1826];
 
-/// More changes than a migration ever needs. The limit prevents an ineffective change from being repeated forever.
-const MAX_CHANGES: u32 = 32;
+/// The column of `show create table` that has the definition.
+const DEFINITION_COLUMN: usize = 1;
 
-const BUILD_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+/// The comment of the column `token`, without the [`RECEIPTS_NOTE`].
+const TOKEN_COMMENT: &str = "the run that owns the record";
 
-/// The next statement of a migration. The flaw is `None` if the store works without it.
-type Change = (Option<Flaw>, String);
+/// Ends the comment of the column `token` if a receipts table exists.
+const RECEIPTS_NOTE: &str = ", and may add receipts";
 
+/// Whether the records table notes that a receipts table exists.
+///
+/// The server hides the receipts table from a user without privileges on it, but that user can still read the note.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReceiptsNote {
+    Present,
+    Absent,
+}
+
+/// What a repair does if there is no receipts table.
+#[derive(Clone, Copy)]
+pub(super) enum MissingReceipts {
+    Create,
+    Ignore,
+}
+
+/// The next statement of a migration.
+#[derive(PartialEq)]
+struct Change {
+    /// The flaw that the statement fixes, or `None` if the store works without the change.
+    flaw: Option<Flaw>,
+    statement: String,
+}
+
+/// How long a change waits for its locks.
+#[derive(Clone, Copy)]
+enum LockWait {
+    Shortest,
+    OneSecond,
+}
+
+/// What the server has returned for `show create table`.
 enum Definition {
-    /// In lower case and without quotes, which depend on the session.
+    /// The definition, in lower case and without quotes, which depend on the session.
     Text(String),
     Missing,
     Denied,
 }
 
 impl Table {
-    /// Fails if the tables lack something that the store needs.
-    pub(super) async fn check_structure(&self) -> Result<(), StoreError> {
-        self.next_change(false, 0)
-            .await?
-            .and_then(|change| change.0)
-            .map_or(Ok(()), |flaw| Err(flaw.error(&self.name())))
-    }
-
-    /// Returns whether the records table's comment says that a receipts table exists.
-    pub(super) async fn is_marked(&self) -> Result<bool, StoreError> {
-        Ok(matches!(self.definition(&self.name()).await?, Definition::Text(text) if text.contains(HAS_RECEIPTS)))
-    }
-
-    pub(super) fn mark(&self, has_receipts: bool) -> String {
+    /// Makes all changes that the tables need. Other instances may do the same concurrently.
+    pub(super) async fn repair(&self, missing_receipts: MissingReceipts) -> Result<(), StoreError> {
         let name = self.name();
-        let end = if has_receipts { HAS_RECEIPTS } else { "" };
-        format!(
-            "alter table {name} modify token binary(16) not null comment '{TOKEN_COMMENT}{end}', algorithm = inplace"
-        )
-    }
-
-    /// Makes all changes. Other instances may do the same, so a statement may fail because its work is done.
-    pub(super) async fn repair(&self, with_receipts: bool) -> Result<(), StoreError> {
-        let name = self.name();
-        let is_mariadb = self.resolve().await?.limits.is_some();
+        let product = self.resolve().await?.product;
         let mut first_try = Instant::now();
-        let mut changes = 0;
         let mut tries = 0;
-        let mut suffix = 0;
-        while let Some(change) = self.next_change(with_receipts, suffix).await? {
+        let mut changes = 0;
+        let mut taken_names = 0;
+
+        while let Some(change) = self.next_change(missing_receipts, taken_names).await? {
             tries += 1;
-            // On MariaDB, every 20th try waits for the lock, because a busy table may never be unlocked. An index build
-            // always waits, because it needs the lock at its end, and its work would otherwise be lost.
-            let waits = !is_mariadb || tries % 20 == 0 || change.1.ends_with("lock = none");
             let last_try = Instant::now();
-            let outcome = if changes < MAX_CHANGES {
-                self.alter(&change.1, waits).await
+            let result = if changes < MAX_CHANGES {
+                self.alter(&change.statement, change.lock_wait(product, tries)).await
             } else {
                 Err(StoreError::unavailable("the change has no effect"))
             };
-            let Err(error) = outcome else {
+            let Err(error) = result else {
                 first_try = Instant::now();
                 changes += 1;
                 continue;
             };
-            if matches!(error.retry(), Retry::RowLocked | Retry::Conflict)
-                && (change.0.is_some() || first_try.elapsed() < OPTIONAL_TIMEOUT)
-            {
+
+            let is_locked = matches!(error.retry(), Retry::RowLocked | Retry::Conflict);
+            if is_locked && change.is_worth_another_try(first_try) {
                 pause(&name, first_try, last_try).await?;
-            } else if self.next_change(with_receipts, suffix).await?.as_ref() != Some(&change) {
-                changes += 1;
-            } else if number_of(&error).is_some_and(|number| NAME_TAKEN.contains(&number)) {
-                suffix += 1;
-                changes += 1;
-            } else if let Some(flaw) = change.0 {
-                return Err(flaw.unrepaired(&name, error));
-            } else {
-                skipped(&name, "update the index on purge_at or the comments of");
-                break;
+                continue;
             }
+
+            // The statement also fails if another instance has just made the same change.
+            let is_still_needed = self.next_change(missing_receipts, taken_names).await?.as_ref() == Some(&change);
+            if !is_still_needed {
+                changes += 1;
+                continue;
+            }
+
+            let is_name_taken = error_number(&error).is_some_and(|number| NAME_TAKEN.contains(&number));
+            if is_name_taken {
+                taken_names += 1;
+                changes += 1;
+                continue;
+            }
+
+            if let Some(flaw) = change.flaw {
+                return Err(flaw.unrepaired(&name, error));
+            }
+            // Optional changes come last, so the store has everything that it needs.
+            skipped(&name, "update the index on purge_at or the comments of");
+            break;
         }
         Ok(())
     }
 
-    /// Fails with the server's error if the user may not create the receipts table. A repair skips that table then,
-    /// because the server hides whether it exists.
+    /// Fails if the tables lack something that the store needs.
+    pub(super) async fn check_structure(&self) -> Result<(), StoreError> {
+        let taken_names = 0;
+        match self.next_change(MissingReceipts::Ignore, taken_names).await? {
+            Some(Change { flaw: Some(flaw), .. }) => Err(flaw.error(&self.name())),
+            Some(Change { flaw: None, .. }) | None => Ok(()),
+        }
+    }
+
+    /// Creates the receipts table, or fails with the server's error if the user may not create it.
+    ///
+    /// A repair skips the receipts table for such a user, because the server hides whether that table exists.
     pub(super) async fn try_creating_receipts(&self) -> Result<(), StoreError> {
-        self.alter(&self.create_receipts(&format!("{}_record", self.table)), false).await
+        let create = self.create_receipts_statement(&self.foreign_key_name());
+        self.alter(&create, LockWait::Shortest).await
     }
 
-    /// Without `foreign_key_checks`, a foreign key is added without copying the table, and receipts without a record
-    /// stay.
-    async fn alter(&self, statement: &str, waits: bool) -> Result<(), StoreError> {
-        let mut session = self.acquire().await?;
-        let seconds = i64::from(waits);
-        // The lock wait has a timeout, but the statement has none.
-        let settings = SETTINGS.replacen('?', &seconds.to_string(), 1).replace('?', "0");
-        let text = format!(
-            "set session foreign_key_checks = 0, session innodb_lock_wait_timeout = {seconds}; {TAG}{statement}"
-        );
-        let message = Message::plain(text).after_settings(&settings).restoring_settings();
-        self.send(&mut session, BUILD_TIMEOUT, message).await.map(drop)
+    /// Returns whether the records table notes that a receipts table exists.
+    pub(super) async fn has_receipts_note(&self) -> Result<bool, StoreError> {
+        let definition = self.read_definition(&self.name()).await?;
+        Ok(matches!(definition, Definition::Text(text) if text.contains(RECEIPTS_NOTE)))
     }
 
-    /// Returns the most urgent change. `suffix` is appended to the name of a new foreign key, because a renamed table
-    /// may still hold the usual name.
-    async fn next_change(&self, with_receipts: bool, suffix: u32) -> Result<Option<Change>, StoreError> {
-        self.resolve().await?;
-        let records = self.name();
-        let receipts = self.receipts_name();
-        let table = &self.table;
-        let Definition::Text(definition) = self.definition(&records).await? else { return Ok(None) };
-        let change = |flaw, statement| Ok(Some((flaw, statement)));
-        if !definition.contains("primary key (scope,idempotency_key)") {
-            let add = format!("alter table {records} add primary key (scope, idempotency_key), lock = none");
-            return change(Some(Flaw::NoKey), add);
-        }
-        let constraint = if suffix == 0 { format!("{table}_record") } else { format!("{table}_record{suffix}") };
-        let has_receipts = match self.definition(&receipts).await? {
-            Definition::Missing if with_receipts => {
-                return change(Some(Flaw::Untied), self.create_receipts(&constraint));
-            }
-            Definition::Text(text) if text.contains("name_hash") => {
-                let key = "scope,idempotency_key,created_at,name_hash";
-                if !text.contains(&format!("primary key ({key})")) {
-                    let add = format!("alter table {receipts} add primary key ({key}), lock = none");
-                    return change(Some(Flaw::ReceiptsWithoutKey), add);
-                }
-                let ties = text
-                    .lines()
-                    .filter_map(|line| line.split_once(" foreign key (scope, idempotency_key) references "));
-                let (good, stale): (Vec<_>, Vec<_>) = ties.partition(|(_, target)| {
-                    target.starts_with(&format!("{table} (")) && target.contains("on delete cascade")
-                });
-                if good.is_empty() {
-                    let add = format!(
-                        "alter table {receipts} add constraint `{constraint}` foreign key (scope, idempotency_key) \
-                         references {records} (scope, idempotency_key) on delete cascade, algorithm = inplace"
-                    );
-                    return change(Some(Flaw::Untied), add);
-                }
-                if let Some((name, _)) = stale.first() {
-                    let name = name.trim().trim_start_matches("constraint ");
-                    return change(Some(Flaw::Untied), format!("alter table {receipts} drop foreign key `{name}`"));
-                }
-                Some(true)
-            }
-            Definition::Text(_) | Definition::Missing => Some(false),
-            Definition::Denied => None,
+    /// Returns the statement that adds or removes the note that a receipts table exists.
+    pub(super) fn receipts_note_statement(&self, note: ReceiptsNote) -> String {
+        let name = self.name();
+        let note = match note {
+            ReceiptsNote::Present => RECEIPTS_NOTE,
+            ReceiptsNote::Absent => "",
         };
-        if !definition.contains(" (purge_at") {
-            return change(None, format!("alter table {records} add key purge_at (purge_at), lock = none"));
-        }
-        let is_marked = definition.contains(HAS_RECEIPTS);
-        Ok(has_receipts
-            .filter(|has_receipts| *has_receipts != is_marked)
-            .map(|has_receipts| (None, self.mark(has_receipts))))
+        format!(
+            "alter table {name} modify token binary(16) not null comment '{TOKEN_COMMENT}{note}', algorithm = inplace"
+        )
     }
 
-    /// `information_schema` hides constraints from a user who may only read the table.
-    async fn definition(&self, table: &str) -> Result<Definition, StoreError> {
-        match self.transact(&mut self.acquire().await?, Message::plain(format!("{TAG}show create table {table}"))).await
-        {
-            Ok(replies) => {
-                let row = replies.iter().find_map(|reply| reply.rows.first());
-                let text = row.map_or(Ok(None), |row| row.bytes(1))?.unwrap_or_default();
-                Ok(Definition::Text(String::from_utf8_lossy(&text).replace(['`', '"'], "").to_lowercase()))
-            }
-            Err(error) if number_of(&error) == Some(NO_SUCH_TABLE) => Ok(Definition::Missing),
-            Err(error) if number_of(&error) == Some(TABLE_DENIED) => Ok(Definition::Denied),
-            Err(error) => Err(error),
+    /// Returns the most urgent change, or `None` if nothing is missing or the records table cannot be inspected.
+    ///
+    /// `taken_names` counts the names that the server has rejected for a new foreign key.
+    async fn next_change(
+        &self,
+        missing_receipts: MissingReceipts,
+        taken_names: u32,
+    ) -> Result<Option<Change>, StoreError> {
+        self.resolve().await?;
+        let names = Names::new(self, taken_names);
+
+        let Definition::Text(records) = self.read_definition(&names.records).await? else {
+            return Ok(None);
+        };
+        if !records.contains("primary key (scope,idempotency_key)") {
+            let add = format!("alter table {} add primary key (scope, idempotency_key), lock = none", names.records);
+            return Ok(Some(Change::required(Flaw::NoKey, add)));
         }
+
+        let correct_note = match (self.read_definition(&names.receipts).await?, missing_receipts) {
+            (Definition::Missing, MissingReceipts::Create) => {
+                let create = self.create_receipts_statement(&names.foreign_key);
+                return Ok(Some(Change::required(Flaw::Untied, create)));
+            }
+            (Definition::Missing, MissingReceipts::Ignore) => Some(ReceiptsNote::Absent),
+            (Definition::Text(receipts), _) if receipts.contains("name_hash") => {
+                if let Some(change) = next_receipts_change(&names, &receipts) {
+                    return Ok(Some(change));
+                }
+                Some(ReceiptsNote::Present)
+            }
+            // The table has the right name, but belongs to another application.
+            (Definition::Text(_), _) => Some(ReceiptsNote::Absent),
+            (Definition::Denied, _) => None,
+        };
+
+        if !records.contains(" (purge_at") {
+            let add = format!("alter table {} add key purge_at (purge_at), lock = none", names.records);
+            return Ok(Some(Change::optional(add)));
+        }
+
+        let current_note = if records.contains(RECEIPTS_NOTE) { ReceiptsNote::Present } else { ReceiptsNote::Absent };
+        match correct_note {
+            Some(note) if note != current_note => Ok(Some(Change::optional(self.receipts_note_statement(note)))),
+            _ => Ok(None),
+        }
+    }
+
+    /// Reads the definition of a table. `information_schema` would hide constraints from a user who may only read it.
+    async fn read_definition(&self, table: &str) -> Result<Definition, StoreError> {
+        let mut session = self.acquire().await?;
+        let show = Message::plain(format!("{TAG}show create table {table}"));
+        let replies = match self.transact(&mut session, show).await {
+            Ok(replies) => replies,
+            Err(error) if error_number(&error) == Some(NO_SUCH_TABLE) => return Ok(Definition::Missing),
+            Err(error) if error_number(&error) == Some(TABLE_ACCESS_DENIED) => return Ok(Definition::Denied),
+            Err(error) => return Err(error),
+        };
+
+        let bytes = match replies.iter().find_map(|reply| reply.rows.first()) {
+            Some(row) => row.bytes(DEFINITION_COLUMN)?.unwrap_or_default(),
+            None => Vec::new(),
+        };
+        let text = String::from_utf8_lossy(&bytes).replace(['`', '"'], "").to_lowercase();
+        Ok(Definition::Text(text))
+    }
+
+    /// Sends a statement that changes a table. The wait for its locks has a timeout, but its work has none.
+    async fn alter(&self, statement: &str, lock_wait: LockWait) -> Result<(), StoreError> {
+        let mut session = self.acquire().await?;
+        let seconds = match lock_wait {
+            LockWait::Shortest => 0,
+            LockWait::OneSecond => 1,
+        };
+
+        // Without `foreign_key_checks`, the server adds a foreign key without copying the table, and receipts without a
+        // record stay.
+        let message = Message::plain(format!(
+            "set session foreign_key_checks = 0, session innodb_lock_wait_timeout = {seconds}; {TAG}{statement}"
+        ));
+        let message = settings::apply_during(message, Timeouts { table_lock_seconds: seconds, statement_seconds: 0 });
+        self.send(&mut session, CHANGE_TIMEOUT, message).await?;
+        Ok(())
+    }
+}
+
+/// Returns the most urgent change to the receipts table, given the text of its [`Definition`].
+fn next_receipts_change(names: &Names<'_>, definition: &str) -> Option<Change> {
+    let Names { records, receipts, foreign_key, .. } = names;
+
+    let key_columns = "scope,idempotency_key,created_at,name_hash";
+    if !definition.contains(&format!("primary key ({key_columns})")) {
+        let add = format!("alter table {receipts} add primary key ({key_columns}), lock = none");
+        return Some(Change::required(Flaw::ReceiptsWithoutKey, add));
+    }
+
+    let foreign_keys: Vec<_> = definition.lines().filter_map(ForeignKey::parse).collect();
+    if !foreign_keys.iter().any(|key| key.cascades_from(names.unquoted_records)) {
+        let add = format!(
+            "alter table {receipts} add constraint `{foreign_key}` foreign key (scope, idempotency_key) \
+             references {records} (scope, idempotency_key) on delete cascade, algorithm = inplace"
+        );
+        return Some(Change::required(Flaw::Untied, add));
+    }
+
+    // A foreign key follows its table through a rename, so after a swap it still references the old records table.
+    let stale = foreign_keys.iter().find(|key| !key.cascades_from(names.unquoted_records))?;
+    let remove = format!("alter table {receipts} drop foreign key `{}`", stale.name);
+    Some(Change::required(Flaw::Untied, remove))
+}
+
+impl Change {
+    fn required(flaw: Flaw, statement: String) -> Self {
+        Self { flaw: Some(flaw), statement }
+    }
+
+    fn optional(statement: String) -> Self {
+        Self { flaw: None, statement }
+    }
+
+    /// Returns how long the change waits for its locks in the migration's try with this number.
+    fn lock_wait(&self, product: Product, try_number: u32) -> LockWait {
+        // An index build needs the lock at its end, and its work would be lost if it did not wait.
+        let builds_index = self.statement.ends_with("lock = none");
+        if !product.is_mariadb() || builds_index || try_number.is_multiple_of(TRIES_PER_LOCK_WAIT) {
+            LockWait::OneSecond
+        } else {
+            LockWait::Shortest
+        }
+    }
+
+    /// Returns whether the change is tried again after it has met a lock. An optional change is given up after a while.
+    fn is_worth_another_try(&self, first_try: Instant) -> bool {
+        self.flaw.is_some() || first_try.elapsed() < OPTIONAL_TIMEOUT
+    }
+}
+
+/// The names that the statements of a repair use.
+struct Names<'a> {
+    /// The quoted name of the records table.
+    records: String,
+    /// The name of the records table as it appears in a [`Definition`].
+    unquoted_records: &'a str,
+    /// The quoted name of the receipts table.
+    receipts: String,
+    /// The name for a new foreign key from the receipts to the records.
+    foreign_key: String,
+}
+
+impl<'a> Names<'a> {
+    fn new(table: &'a Table, taken_names: u32) -> Self {
+        // A renamed table may still hold the usual name of the foreign key, so each further name has a number.
+        let usual_name = table.foreign_key_name();
+        let foreign_key = if taken_names == 0 { usual_name } else { format!("{usual_name}{taken_names}") };
+        Self { records: table.name(), unquoted_records: &table.table, receipts: table.receipts_name(), foreign_key }
+    }
+}
+
+/// A foreign key on the scope and the idempotency key of the receipts table.
+struct ForeignKey<'a> {
+    name: &'a str,
+    /// The text after `references`: the table, its columns and the actions.
+    target: &'a str,
+}
+
+impl<'a> ForeignKey<'a> {
+    /// Parses a line of a [`Definition`]. Returns `None` if the line defines anything else.
+    fn parse(line: &'a str) -> Option<Self> {
+        let (constraint, target) = line.split_once(" foreign key (scope, idempotency_key) references ")?;
+        Some(Self { name: constraint.trim().trim_start_matches("constraint "), target })
+    }
+
+    /// Returns whether deleting a record from this table deletes the record's receipts.
+    fn cascades_from(&self, table: &str) -> bool {
+        self.target.starts_with(&format!("{table} (")) && self.target.contains("on delete cascade")
     }
 }

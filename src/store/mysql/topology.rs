@@ -1,31 +1,44 @@
 //! Warns about MySQL-compatible servers and clusters whose locks do not cover all writers.
+//!
+//! The store relies on the server's locks to give each record one owner. Without them, two instances can both claim a
+//! key, and run its request twice. The store's `check` calls this module.
 
 use super::{
-    protocol::Message,
-    session::Table,
-    statements::{BEGIN, COMMIT, TAG},
+    dialect::Table,
+    protocol::{Message, TAG},
+    session::{BEGIN, COMMIT},
 };
 use crate::store::{
     StoreError,
     sql::{rows::Columns, server::MAINTENANCE_TIMEOUT},
 };
 
-/// The result omits the variables that a server does not have.
-const SETTINGS: &str = "show variables where variable_name in \
+/// Selects the version as if it were a variable, so that its row looks like those of [`SHOW_CLUSTER_VARIABLES`].
+const SELECT_VERSION: &str = "select 'version', version()";
+
+/// Returns a row for each of these variables that the server has.
+const SHOW_CLUSTER_VARIABLES: &str = "show variables where variable_name in \
     ('wsrep_on', 'group_replication_single_primary_mode')";
 
+// The columns of both statements.
+const NAME_COLUMN: usize = 0;
+const VALUE_COLUMN: usize = 1;
+
 /// The names by which unsupported servers identify themselves in their version string.
-const UNSUPPORTED: [&str; 3] = ["PlanetScale", "TiDB", "Vitess"];
+const UNSUPPORTED_PRODUCTS: [&str; 3] = ["PlanetScale", "TiDB", "Vitess"];
 
 impl Table {
+    /// Logs a warning if the server is an unsupported product, or belongs to a cluster with several writers.
     pub(super) async fn warn_of_topology(&self) -> Result<(), StoreError> {
         let mut session = self.acquire().await?;
-        // Sent in an explicit transaction, so that none stays open in a session without `autocommit`.
-        let ask = Message::plain(format!("{BEGIN}; {TAG}select 'version', version(); {SETTINGS}; {COMMIT}"));
-        let replies = self.send(&mut session, MAINTENANCE_TIMEOUT, ask).await?;
+        // The transaction is explicit, so that none stays open in a session without `autocommit`.
+        let message = Message::plain(format!("{BEGIN}; {TAG}{SELECT_VERSION}; {SHOW_CLUSTER_VARIABLES}; {COMMIT}"));
+        let replies = self.send(&mut session, MAINTENANCE_TIMEOUT, message).await?;
+
         for row in replies.iter().flat_map(|reply| &reply.rows) {
-            let [name, value] = [row.bytes(0)?, row.bytes(1)?].map(Option::unwrap_or_default);
-            if let Some(warning) = warning(&String::from_utf8_lossy(&name), &String::from_utf8_lossy(&value)) {
+            let name = row.bytes(NAME_COLUMN)?.unwrap_or_default();
+            let value = row.bytes(VALUE_COLUMN)?.unwrap_or_default();
+            if let Some(warning) = warning_for(&String::from_utf8_lossy(&name), &String::from_utf8_lossy(&value)) {
                 self.connections.warn_once(&warning);
             }
         }
@@ -33,20 +46,28 @@ impl Table {
     }
 }
 
-fn warning(setting: &str, value: &str) -> Option<String> {
-    let cluster = match (setting, value) {
-        ("wsrep_on", "ON") => "Galera",
-        ("group_replication_single_primary_mode", "OFF") => "Group Replication with several primaries",
-        ("version", _) => {
-            let name = UNSUPPORTED.iter().find(|name| value.contains(**name))?;
-            return Some(format!("the server is {name}, which is not supported, so a request may run twice"));
+/// Returns the warning that this value of a server variable calls for, if any.
+fn warning_for(variable: &str, value: &str) -> Option<String> {
+    match (variable, value) {
+        ("version", version) => product_warning(version),
+        ("wsrep_on", "ON") => Some(cluster_warning("Galera")),
+        ("group_replication_single_primary_mode", "OFF") => {
+            Some(cluster_warning("Group Replication with several primaries"))
         }
-        _ => return None,
-    };
-    Some(format!(
+        _ => None,
+    }
+}
+
+fn product_warning(version: &str) -> Option<String> {
+    let product = UNSUPPORTED_PRODUCTS.into_iter().find(|product| version.contains(product))?;
+    Some(format!("the server is {product}, which is not supported, so a request may run twice"))
+}
+
+fn cluster_warning(cluster: &str) -> String {
+    format!(
         "the server uses {cluster}, whose locks apply only to one node, so a request can run twice if instances write \
          to different nodes. Connect all instances to the same node"
-    ))
+    )
 }
 
 #[cfg(test)]
@@ -55,7 +76,7 @@ mod tests {
 
     #[test]
     fn only_a_group_with_several_primaries_gets_a_warning() {
-        assert!(warning("group_replication_single_primary_mode", "OFF").unwrap().contains("one node"));
-        assert_eq!(warning("group_replication_single_primary_mode", "ON"), None);
+        assert!(warning_for("group_replication_single_primary_mode", "OFF").unwrap().contains("one node"));
+        assert_eq!(warning_for("group_replication_single_primary_mode", "ON"), None);
     }
 }
