@@ -43,8 +43,8 @@ impl Records for MySqlDialect {
         calls: &[Call],
         is_fallback: bool,
     ) -> Result<Vec<WriteResult>, StoreError> {
-        // Other calls wait for the parts of a failed batch, so a locked row has to fail such a part at once. The write
-        // itself would wait a second.
+        // A failed batch is resent in groups, and all other calls wait in the meantime. So each group first tests
+        // whether its rows are locked. That test fails at once, whereas the write would wait a second for the lock.
         if is_fallback {
             table.transact(session, add_locks(table.message(session), calls)).await?;
         }
@@ -66,7 +66,9 @@ impl Records for MySqlDialect {
         }
     }
 
-    /// Batches the release only if the store would see a receipt of the record, which a release must not delete.
+    /// Batches the release, unless the store lacks the privilege to read receipts.
+    ///
+    /// Without that privilege, the caller cannot know whether the record has a receipt that the release would delete.
     async fn release(
         table: &Arc<Table>,
         batcher: &Batcher<Table>,

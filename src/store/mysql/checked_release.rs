@@ -1,9 +1,10 @@
-//! Releases a record for a store that may not read the table of [receipts](../../../ARCHITECTURE.md#glossary).
+//! Releases a record if the store lacks the privilege to read [receipts](../../../ARCHITECTURE.md#glossary).
 //!
 //! A release deletes a record together with its receipts, which are the proof that a transaction has committed. The
-//! server hides the receipts table from a user without privileges on it, so such a store cannot look for receipts
-//! first. It relies on the foreign key instead, which rejects a change of the record's key if the record has a receipt.
-//! So the record is renamed before it is deleted. All other stores release their records in batches, in `writes`.
+//! server hides the receipts table from a user without privileges on it, so the store cannot look for receipts first.
+//! It renames the record before the delete instead, which the foreign key rejects if the record has a receipt.
+//!
+//! `adapter` chooses between this module and the ordinary, batched release in `writes`.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::store::{
     sql::server::{Ping, when_unlocked},
 };
 
-/// MySQL's form of [`ROW_REFERENCED`] for a user who may not know of the referencing table.
+/// MySQL's form of [`ROW_REFERENCED`] for a user without privileges on the referencing table.
 const ROW_REFERENCED_BY_HIDDEN_TABLE: u16 = 1217;
 
 /// Releases a record, or fails if the record has a receipt.

@@ -129,9 +129,9 @@ impl Table {
         format!("`{}`.`{}`", database.replace('`', "``"), self.table)
     }
 
-    /// Returns the table's database, given the one that the pool's connect options now name.
+    /// Returns the table's database. `pool_database` is the database that the pool's connect options now name.
     ///
-    /// Returns `None` if the current database of the session that resolves the table decides.
+    /// Returns `None` if that is not known yet. The look-up then uses the current database of its session.
     pub(super) fn database(&self, pool_database: Option<&str>) -> Option<String> {
         if let Some(configured) = &self.schema {
             return Some(configured.clone());

@@ -24,7 +24,7 @@ const ROW_CHANGED: u16 = 1020;
 
 const PACKET_TOO_LARGE: u16 = 1153;
 const DATA_TOO_LONG: u16 = 1406;
-/// A value has no form in the character set of its column.
+/// A value cannot be represented in the character set of its column.
 const WRONG_VALUE: u16 = 1366;
 const CHECK_VIOLATED_ON_MARIADB: u16 = 4025;
 const CHECK_VIOLATED_ON_MYSQL: u16 = 3819;
@@ -60,7 +60,7 @@ pub(super) fn classify(error: Error) -> StoreError {
     StoreError::unavailable(error).with(retry)
 }
 
-/// Returns whether a value is too long, has no form in the character set of its column, or violates a check.
+/// Returns whether the server has rejected a value as too long, as invalid text, or because it violates a check.
 pub(super) fn is_about_values(error: &Error) -> bool {
     matches!(
         mysql_number(error),

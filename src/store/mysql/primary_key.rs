@@ -1,7 +1,7 @@
 //! Addresses and locks records by their primary key, which consists of the scope and the idempotency key.
 //!
-//! The statements of the other modules take their scope and key from a [`PrimaryKey`]. Those that concern several
-//! records end with [`append_condition`].
+//! The statements of the other modules take their scope and key from a [`PrimaryKey`]. Those that read or delete a
+//! list of records get their condition from [`append_condition`].
 
 use std::borrow::Cow;
 
@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-// Each statement that reads records selects these two columns first.
+// The statements of `lookups` and `purge` select these two columns first.
 const SCOPE_COLUMN: usize = 0;
 const KEY_COLUMN: usize = 1;
 
@@ -55,7 +55,7 @@ impl<'a> PrimaryKey<'a> {
     }
 }
 
-/// Returns an idempotency key under which a transaction can keep the record with this token for a moment.
+/// Returns an idempotency key that a transaction can give to a row temporarily, until just before it commits.
 ///
 /// The key cannot collide with a real one, because no client can send a key with a NUL.
 pub(super) fn temporary_key(token: Token) -> String {
@@ -84,7 +84,7 @@ pub(super) fn append_condition(message: Message, records: &[PrimaryKey<'_>]) -> 
 
 /// Adds a statement that locks a record, and fails at once if another transaction has locked it.
 ///
-/// A write would wait for that lock for at least a second, which is the server's shortest timeout.
+/// A write would wait a second for that lock, which is the store's `innodb_lock_wait_timeout`.
 pub(super) fn add_lock(message: Message, id: &RecordId) -> Message {
     let message = message.statement("select 1 from {table} where ", &[]);
     append_condition(message, &[PrimaryKey::of(id)]).append_text(" for update nowait")

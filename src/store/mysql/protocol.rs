@@ -76,7 +76,7 @@ pub(super) struct Message {
     statements: usize,
     /// The bytes of all values, if they must stay out of the text. They are then sent first, into a session variable.
     hidden_values: Option<Vec<u8>>,
-    /// Whether the session still has the store's settings if this message fails.
+    /// Whether the message runs with the store's session settings, which have to be restored if it fails.
     uses_store_settings: bool,
 }
 
@@ -92,7 +92,7 @@ impl Message {
         }
     }
 
-    /// Returns a message whose text is complete, and contains no keys or responses.
+    /// Returns a message whose text is complete, and contains no keys or responses. It counts as one statement.
     pub(super) fn plain(text: impl Into<String>) -> Self {
         Self { text: text.into(), statements: 1, ..Self::default() }
     }

@@ -2,7 +2,7 @@
 //!
 //! A transaction takes two round trips. The first finds and locks expired records by the index on `purge_at`, and the
 //! second deletes them by their primary keys. The transaction runs at read committed, which locks no gaps, so new
-//! records do not have to wait. `ServerStore::purge` repeats these batches until nothing is left.
+//! records do not have to wait. `ServerStore::purge` repeats these batches up to its own limit.
 
 use std::sync::atomic::Ordering;
 

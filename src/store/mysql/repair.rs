@@ -39,7 +39,13 @@ const TRIES_PER_LOCK_WAIT: u32 = 20;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The errors for a constraint name that is already taken.
-const NAME_TAKEN: [u16; 5] = [1005, 1022, 1061, 1823, 1826];
+const NAME_TAKEN: [u16; 5] = [
+    1005, // ER_CANT_CREATE_TABLE
+    1022, // ER_DUP_KEY
+    1061, // ER_DUP_KEYNAME
+    1823, // ER_FK_FAIL_ADD_SYSTEM
+    1826, // ER_FK_DUP_NAME
+];
 
 /// The column of `show create table` that has the definition.
 const DEFINITION_COLUMN: usize = 1;
@@ -77,6 +83,7 @@ struct Change {
 /// How long a change waits for its locks.
 #[derive(Clone, Copy)]
 enum LockWait {
+    /// No wait on MariaDB, and a second on MySQL, which has no shorter timeout.
     Shortest,
     OneSecond,
 }
@@ -94,6 +101,8 @@ impl Table {
     pub(super) async fn repair(&self, missing_receipts: MissingReceipts) -> Result<(), StoreError> {
         let name = self.name();
         let product = self.resolve().await?.product;
+
+        // The time limits for waiting on locks start again after each successful change.
         let mut first_try = Instant::now();
         let mut tries = 0;
         let mut changes = 0;
@@ -197,6 +206,7 @@ impl Table {
             return Ok(Some(Change::required(Flaw::NoKey, add)));
         }
 
+        // This is `None` if the store cannot tell whether a receipts table exists. The note then stays as it is.
         let correct_note = match (self.read_definition(&names.receipts).await?, missing_receipts) {
             (Definition::Missing, MissingReceipts::Create) => {
                 let create = self.create_receipts_statement(&names.foreign_key);
@@ -245,7 +255,7 @@ impl Table {
         Ok(Definition::Text(text))
     }
 
-    /// Sends a statement that changes a table. The wait for its locks has a timeout, but its work has none.
+    /// Sends a statement that changes a table. The server limits only its wait for locks, and not its work.
     async fn alter(&self, statement: &str, lock_wait: LockWait) -> Result<(), StoreError> {
         let mut session = self.acquire().await?;
         let seconds = match lock_wait {

@@ -8,20 +8,14 @@
 //!
 //! `transaction` uses these functions for transactional mode, and `commit` uses them for `Attempt::commit`.
 
-use std::{
-    sync::{
-        OnceLock,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
+use sqlx::{AssertSqlSafe, Error, MySql, MySqlPool, Transaction};
+
+use super::{
+    probe::remember_lock_timeout,
+    session::{BEGIN, BEGIN_READ_WRITE, ROLLBACK},
 };
-
-use sqlx::{AssertSqlSafe, Error, MySql, MySqlConnection, MySqlPool, Row, Transaction};
-
-use super::session::{BEGIN, ROLLBACK};
 use crate::store::sql::{
-    connections::close_idle, mysql_number, pools::Pools, retries::is_read_only, server::send_ending,
-    transaction::ended_early,
+    connections::close_idle, mysql_number, retries::is_read_only, server::send_ending, transaction::ended_early,
 };
 
 /// Sets the savepoint that exists for as long as the transaction does.
@@ -57,11 +51,18 @@ pub(super) const OUT_OF_RANGE: u16 = 1690;
 /// Terminates the session, so that its pool closes the connection. The statement needs no privilege.
 const KILL_SESSION: &str = "kill connection_id()";
 
-/// Begins a transaction with its safeguards.
+/// Begins an ordinary transaction with its safeguards.
+pub(super) fn begin(
+    pool: &MySqlPool,
+    isolation: Option<&str>,
+) -> impl Future<Output = Result<Transaction<'static, MySql>, Error>> {
+    begin_with(pool, isolation, "", BEGIN_READ_WRITE)
+}
+
+/// Begins a transaction with the statement `start`, and sets its safeguards.
 ///
-/// `start` is the statement that begins the transaction. The statements of `preamble` are sent before it, and each of
-/// them has to end with a semicolon.
-pub(super) async fn begin(
+/// The statements of `preamble` are sent first, and each of them has to end with a semicolon.
+pub(super) async fn begin_with(
     pool: &MySqlPool,
     isolation: Option<&str>,
     preamble: &str,
@@ -85,7 +86,7 @@ fn begin_statements(isolation: Option<&str>, preamble: &str, start: &str) -> Str
     format!("{preamble}{set_isolation}{start}; {SET_SAVEPOINT}; {REFUSE_LATER_WRITES}")
 }
 
-/// Sends the statements of [`begin`] on one connection after another, and terminates each read-only session.
+/// Tries to begin the transaction on one connection after another, and terminates each read-only session.
 ///
 /// After a switchover, the pool still has its connections to the old primary. Closing the idle ones is not enough,
 /// because a saturated pool has none. This fails once it has tried more connections than the pool had.
@@ -112,11 +113,16 @@ async fn leave_old_primary(pool: &MySqlPool, statements: &str) -> Result<Transac
     }
 }
 
+/// Rolls an ordinary transaction back, and restores its session. Fails if the transaction had ended early.
+pub(super) fn undo(transaction: Transaction<'static, MySql>) -> impl Future<Output = Result<(), Error>> {
+    undo_with(transaction, ROLLBACK, &[])
+}
+
 /// Rolls a transaction back with the statements `rollback`, and restores its session.
 ///
 /// Fails if the transaction had ended early. The server has then skipped `rollback`, so each statement of `clean_up` is
 /// tried on its own instead.
-pub(super) async fn undo(
+pub(super) async fn undo_with(
     mut transaction: Transaction<'static, MySql>,
     rollback: &str,
     clean_up: &[String],
@@ -141,41 +147,4 @@ pub(super) async fn undo(
 /// Replaces the error of a missing savepoint by one that says that the transaction has ended early.
 pub(super) fn explain_early_end(error: Error) -> Error {
     if mysql_number(&error) == Some(NO_SUCH_SAVEPOINT) { ended_early() } else { error }
-}
-
-/// The row lock timeout of each pool's sessions, in seconds.
-///
-/// The probe for a vanished server needs this timeout, but cannot ask for it. A pool's hooks may raise the timeout, and
-/// the probe's connection runs no hooks.
-static LOCK_TIMEOUTS: Pools<MySql, OnceLock<u64>> = Pools::new();
-
-/// The longest of the [`LOCK_TIMEOUTS`] that any pool has had.
-static LONGEST_LOCK_TIMEOUT: AtomicU64 = AtomicU64::new(0);
-
-/// Reads no table, so it does not fix the snapshot of the application's transaction.
-const SELECT_LOCK_TIMEOUT: &str = r"select cast(@@innodb_lock_wait_timeout as unsigned)";
-
-/// Asks a session for its row lock timeout, unless the timeout of its pool is already known.
-///
-/// Errors are ignored, because [`begin`] would leave the session unrestored if it returned one.
-async fn remember_lock_timeout(pool: &MySqlPool, connection: &mut MySqlConnection) {
-    let pool_timeout = LOCK_TIMEOUTS.of(pool);
-    if pool_timeout.get().is_some() {
-        return;
-    }
-
-    let Ok(rows) = sqlx::raw_sql(SELECT_LOCK_TIMEOUT).fetch_all(connection).await else { return };
-    let Some(row) = rows.first() else { return };
-    let Ok(seconds) = row.try_get(0) else { return };
-    pool_timeout.get_or_init(|| seconds);
-    LONGEST_LOCK_TIMEOUT.fetch_max(seconds, Ordering::Relaxed);
-}
-
-/// Returns how long the sessions of a pool wait for a row lock.
-///
-/// A pool may have begun no transaction with its current connect options, as after a new password. It then gets the
-/// longest timeout of all pools.
-pub(super) fn lock_timeout(pool: &MySqlPool) -> Duration {
-    let known = LOCK_TIMEOUTS.of(pool).get().copied();
-    Duration::from_secs(known.unwrap_or(LONGEST_LOCK_TIMEOUT.load(Ordering::Relaxed)))
 }

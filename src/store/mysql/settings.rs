@@ -50,8 +50,10 @@ pub(super) fn apply_during(message: Message, timeouts: Timeouts) -> Message {
 
 /// Starts a message with one statement that saves the session's settings, and applies those of the store.
 ///
-/// The statement also limits how long the server waits for the next statement (`wait_timeout`). MySQL has no
-/// `max_statement_time`, and skips the comment that sets it.
+/// The statement also limits how long the server waits for the next statement (`wait_timeout`). The server therefore
+/// releases a transaction's locks if its commit never comes, because the process is stopped or the network is gone.
+///
+/// Only MariaDB executes the comment that starts with `/*M!`. MySQL has no `max_statement_time`.
 pub(super) fn apply_before(message: Message, timeouts: Timeouts) -> Message {
     let Timeouts { table_lock_seconds, statement_seconds } = timeouts;
     let apply = format!(

@@ -56,7 +56,7 @@ impl SharedCheck {
         let (sender, receiver) = watch::channel(None);
         home.spawn(async move {
             let result = check.await;
-            // This fails only if the store and all callers are gone.
+            // The store and all callers may be gone.
             let _ = sender.send(Some(result));
         });
         *latest = Some(receiver.clone());

@@ -24,7 +24,9 @@ use crate::{
     },
 };
 
-/// The minimum retention for completions that share a statement. A record has to outlive the lookup that may follow.
+/// The minimum retention for completions that share a statement.
+///
+/// Their records must not expire before [`recheck_lost_completions`] has read them, or they would count as lost.
 const MIN_SHARED_RETENTION: Duration = Duration::from_secs(600);
 
 /// Sends a batch of renewals, completions or releases in one transaction, and returns the result of each call.
@@ -176,11 +178,13 @@ const COMPLETE: &str = "update {table} force index (primary) set status = 'COMPL
     purge_at = case when purge_at between {at} - interval 1 hour and {at} then purge_at else {at} end \
     where status = 'STARTED' and expires_at > utc_timestamp(6) and ";
 
-/// Adds a [`COMPLETE`], which the caller has to end with [`append_is_owned`].
+/// Adds a [`COMPLETE`]. The caller has to append the condition, with one [`IS_OWNED`] for each record.
 fn add_completion(message: Message, status: Value<'_>, response: Value<'_>, retention: Duration) -> Message {
     let retention = Value::duration(retention);
     let values = [
-        status, response, retention, // expires_at
+        status,    // response_status
+        response,  // response_body
+        retention, // expires_at
         retention, // the earliest purge_at that can stay
         retention, // the latest purge_at that can stay
         retention, // the new purge_at

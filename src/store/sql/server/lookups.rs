@@ -59,7 +59,7 @@ impl Lookup {
 #[derive(Default)]
 pub(super) struct Lookups {
     /// The batch that a new lookup joins. The first element is used until the store moves to its
-    /// [thread](crate::store::home), and the second one after that.
+    /// [thread](crate::store::home), and the second one after that, because the first runtime may be blocked.
     next_batch: [NextBatch<RecordId, LookupResult>; 2],
 }
 
@@ -106,7 +106,7 @@ fn may_be_caused_by_another_record(error: &StoreError) -> bool {
 
 /// Sends a batch of lookups, and gives each caller its result.
 async fn send_batch<D: Records>(table: Arc<Table<D>>, batch: Arc<Batch<RecordId, LookupResult>>) {
-    // The batch is taken only afterwards, so further lookups can join it during the wait for a connection.
+    // Further lookups can join the batch until it is taken, so the wait for a connection comes first.
     let session = table.acquire().await;
     let reads = batch.take();
     let lookups: Vec<_> =
