@@ -1,24 +1,22 @@
-//! Implements the store traits for `PostgresStore`, and sends the statements of its listings.
+//! Implements the store traits for `PostgresStore`, and routes each call to the module with its SQL.
 //!
-//! `Store` and `Inspect` forward to the `ServerStore` that this store shares with MySQL. For a listing, `sql::listing`
-//! decides where a page begins and reads its rows, and calls [`Listing`] to fetch them.
+//! `Store` and `Inspect` forward to the `ServerStore` that this store shares with MySQL. `ServerStore` groups
+//! concurrent calls into batches, acquires connections, and resends calls that have failed. It comes back through the
+//! trait [`Records`] for each statement on a [record](../../../ARCHITECTURE.md#glossary).
 
-use sqlx::postgres::PgRow;
+use std::time::Duration;
 
 use super::{
-    PostgresStore,
-    protocol::Value,
-    session::Session,
-    statements::{BEGIN_LIST, Statement, Statements},
+    PostgresStore, changes, claims,
+    dialect::{PgDialect, Table},
+    fenced_writes::{self, complete_one_parameters, complete_parameters, release_parameters, renew_parameters},
+    lookups, purge, repeated_writes,
+    session::{LOCK_TIMEOUT_MS, SHORT_LOCK_TIMEOUT_MS, Session},
 };
 use crate::store::{
-    Filter, StoreError,
-    scan::Marks,
-    sql::{
-        listing::{Listing, Window},
-        rows::Position,
-        server::{MAINTENANCE_TIMEOUT, impl_store_traits},
-    },
+    Claim, Fenced, RecordId, StoreError, Token,
+    batch::{Call, Write, WriteResult},
+    sql::server::{Change, Lookup, Records, impl_store_traits},
 };
 
 impl_store_traits!(
@@ -26,59 +24,106 @@ impl_store_traits!(
     purge_doc = "Removes records in batches, none of which takes longer than the purge time."
 );
 
-impl Listing for PostgresStore {
-    type Row = PgRow;
+impl Records for PgDialect {
+    /// A batch of the purge is limited by the purge time instead of its number of rows.
+    const PURGE_BATCH: usize = usize::MAX;
 
-    const MARKS: Marks = Marks::AtRenewal;
-
-    async fn by_key(&self, filter: &Filter, after: Position, limit: i64) -> Result<Vec<PgRow>, StoreError> {
-        let values = list_parameters(filter, after, limit);
-        let session = self.body.table.acquire_for_listing(filter).await?;
-        self.fetch_list(session, |statements| &statements.list, &values).await
+    fn bytes(call: &Call) -> usize {
+        call.bytes()
     }
 
-    async fn by_purge_at(&self, window: Window, limit: i64) -> Result<Vec<PgRow>, StoreError> {
-        let values = list_by_purge_at_parameters(window, limit);
-        let session = self.body.table.acquire().await?;
-        self.fetch_list(session, |statements| &statements.list_by_purge_at, &values).await
+    /// Sends one statement for all calls. If some calls need further statements, they share those too.
+    async fn send_batch(
+        table: &Table,
+        session: &mut Session,
+        calls: &[Call],
+        is_fallback: bool,
+    ) -> Result<Vec<WriteResult>, StoreError> {
+        // All other calls wait while the parts of a failed batch are resent, so a locked row has to fail quickly.
+        let lock_timeout_ms = if is_fallback { SHORT_LOCK_TIMEOUT_MS } else { LOCK_TIMEOUT_MS };
+        let mut outcomes = write(table, session, calls, lock_timeout_ms).await?;
+        repeated_writes::confirm(table, session, calls, &mut outcomes).await;
+        Ok(outcomes)
+    }
+
+    async fn lookup(
+        table: &Table,
+        session: &mut Session,
+        ids: &[&RecordId],
+        max_bytes: i64,
+    ) -> Result<Vec<Lookup>, StoreError> {
+        lookups::look_up(table, session, ids, max_bytes).await
+    }
+
+    async fn purge(table: &Table, limit: usize) -> Result<Option<usize>, StoreError> {
+        purge::remove_expired(table, limit).await
+    }
+
+    async fn replace_token(
+        table: &Table,
+        session: &mut Session,
+        id: &RecordId,
+        claim: &Claim,
+    ) -> Result<Fenced, StoreError> {
+        changes::replace_token(table, session, id, claim).await
+    }
+
+    async fn keep(
+        table: &Table,
+        session: &mut Session,
+        id: &RecordId,
+        token: Token,
+        unsettled: Duration,
+    ) -> Result<Fenced, StoreError> {
+        changes::keep(table, session, id, token, unsettled).await
+    }
+
+    async fn change_completed(
+        table: &Table,
+        session: &mut Session,
+        id: &RecordId,
+        token: Token,
+        change: &Change,
+    ) -> Result<Fenced, StoreError> {
+        match change {
+            Change::Erase(replacement) => changes::erase(table, session, id, token, replacement).await,
+            Change::Forget => changes::forget(table, session, id, token).await,
+            Change::Amend { token: new_token, response, retention } => {
+                changes::amend(table, session, id, token, *new_token, response, *retention).await
+            }
+        }
     }
 }
 
-impl PostgresStore {
-    /// Sends the statement of a listing, in a transaction with the planner settings of [`BEGIN_LIST`].
-    async fn fetch_list(
-        &self,
-        session: Session,
-        statement: fn(&Statements) -> &Statement,
-        values: &[Value<'_>],
-    ) -> Result<Vec<PgRow>, StoreError> {
-        let table = &self.body.table;
-        let time_limit = table.statement_time.max(MAINTENANCE_TIMEOUT);
-        let result = table.fetch_in_transaction(session, BEGIN_LIST.to_owned(), time_limit, statement, values).await?;
-        result.map_err(|error| table.failed(error))
-    }
-}
+/// Applies calls of one kind. The outcomes are not final until [`repeated_writes::confirm`] has checked them.
+async fn write(
+    table: &Table,
+    session: &mut Session,
+    calls: &[Call],
+    lock_timeout_ms: i64,
+) -> Result<Vec<WriteResult>, StoreError> {
+    let statements = table.statements();
+    let Some(first) = calls.first() else {
+        return Ok(Vec::new());
+    };
 
-/// Returns the parameters of the statement `LIST`.
-fn list_parameters(filter: &Filter, after: Position, limit: i64) -> [Value<'static>; 5] {
-    // No text sorts last in every encoding, so a listing of all scopes has a flag instead of a last scope.
-    let lists_all_scopes = filter.wanted_scope().is_none();
-    let last_scope = if lists_all_scopes { String::new() } else { after.last };
-    [
-        Value::Texts(vec![after.scope.into()]),               // $1
-        Value::Texts(vec![after.key.into()]),                 // $2
-        Value::Texts(vec![last_scope.into()]),                // $3
-        Value::Integers(vec![Some(limit)]),                   // $4
-        Value::Integers(vec![Some(lists_all_scopes.into())]), // $5
-    ]
-}
+    // A single claim or completion has a statement without arrays, which takes the server a third less time.
+    let is_single = calls.len() == 1;
+    let (statement, values) = match &first.write {
+        Write::Claim(claim) if is_single => {
+            let outcome = claims::claim_one(table, session, &first.id, claim, lock_timeout_ms).await;
+            return Ok(vec![outcome]);
+        }
+        Write::Claim(_) => return claims::claim_batch(table, session, calls, lock_timeout_ms).await,
+        Write::Renew(..) => (&statements.renew, renew_parameters(calls, lock_timeout_ms)),
+        Write::Complete(token, response, retention) if is_single => {
+            let values = complete_one_parameters(&first.id, *token, response, *retention, lock_timeout_ms);
+            (&statements.complete_one, values)
+        }
+        Write::Complete(..) => (&statements.complete, complete_parameters(calls, lock_timeout_ms)),
+        Write::Release(_) => (&statements.release, release_parameters(calls, lock_timeout_ms)),
+    };
 
-/// Returns the parameters of the statement `LIST_BY_PURGE_AT`.
-fn list_by_purge_at_parameters(window: Window, limit: i64) -> [Value<'static>; 4] {
-    [
-        Value::Integers(vec![Some(window.start)]),   // $1
-        Value::Integers(vec![window.end]),           // $2
-        Value::Integers(vec![Some(window.reached)]), // $3
-        Value::Integers(vec![Some(limit)]),          // $4
-    ]
+    let rows = table.fetch(session, statement, &values).await?;
+    fenced_writes::read_outcomes(rows, calls.len())
 }

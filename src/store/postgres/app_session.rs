@@ -8,13 +8,36 @@
 
 use sqlx::{AssertSqlSafe, Connection, Error, PgConnection, PgPool, Postgres, Row, Transaction};
 
-use super::{
-    sqlstate::{FEATURE_NOT_SUPPORTED, NO_ACTIVE_SQL_TRANSACTION, has_code},
-    statements::handlers::{ALLOW_WRITES, IF_READ_ONLY, REFUSE_LATER_WRITES, RESET_WRITES, TERMINATE},
-};
+use super::sqlstate::{FEATURE_NOT_SUPPORTED, NO_ACTIVE_SQL_TRANSACTION, has_code};
 use crate::store::sql::{
     is_forbidden, retries::is_broken, server::send_ending, switchover::Switchover, transaction::ended_early,
 };
+
+/// Marks the transaction in which the application's code runs. The mark disappears when that transaction ends.
+pub(super) const MARK_RUN: &str = "set local tower_idempotency.run = 'open'";
+
+/// A condition that is true while the transaction that [`MARK_RUN`] has marked is open.
+pub(super) const OPEN: &str = "current_setting('tower_idempotency.run', true) = 'open'";
+
+/// Follows the start of a transaction, and makes all later transactions of the session read-only.
+///
+/// The setting is committed, so it survives a rollback. The chained transaction inherits the first one's mode, so it
+/// can write.
+const REFUSE_LATER_WRITES: &str = "set default_transaction_read_only = on; commit and chain";
+
+/// Undoes [`REFUSE_LATER_WRITES`] once it is committed, by returning to the session's default.
+const RESET_WRITES: &str = "reset default_transaction_read_only;";
+
+/// Undoes [`REFUSE_LATER_WRITES`] once it is committed, in a session whose application has changed that setting itself.
+/// `reset` would discard the application's value.
+const ALLOW_WRITES: &str = "set default_transaction_read_only = off;";
+
+/// Terminates the session that sends it. Only the session's user may do that, so the role is reset first.
+pub(super) const TERMINATE: &str = "select set_config('role', 'none', true), pg_terminate_backend(pg_backend_pid())";
+
+/// Limits a `select` to a session that is read-only, as after its server was replaced as the primary.
+pub(super) const IF_READ_ONLY: &str =
+    "where pg_is_in_recovery() or current_setting('default_transaction_read_only')::bool";
 
 /// Whether the store may change the settings of a pool's sessions.
 #[derive(Debug, Clone, Copy)]
@@ -70,6 +93,7 @@ select r.rolsuper or exists (select from pg_auth_members m where m.member = r.oi
     current_setting('default_transaction_isolation') in ('repeatable read', 'serializable')
 from pg_roles r where r.rolname = session_user";
 
+// The columns of `DESCRIBE_SESSION`.
 const CAN_SWITCH_ROLES_COLUMN: usize = 0;
 const IS_DEDICATED_COLUMN: usize = 1;
 const HAS_SET_READ_ONLY_COLUMN: usize = 2;

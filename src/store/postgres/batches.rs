@@ -1,8 +1,9 @@
 //! The conventions of the statements that serve a batch of calls.
 //!
-//! Every parameter of a batch statement is an array with one element for each call, so one prepared statement serves
-//! batches of any size. `unnest` turns the arrays into the rows `m`, and numbers them in `m.ord`. The result rows come
-//! in any order, so each of them starts with that number.
+//! A batch statement takes the values of its calls as arrays with one element for each call, so one prepared statement
+//! serves batches of any size. `unnest` turns the arrays into the rows `m`, and numbers them in `m.ord`. The result
+//! rows come in any order, so each of them starts with that number. A parameter that applies to the whole batch is an
+//! array too, which the statement reads by index, as in `($4::int8[])[1]`.
 //!
 //! # Hints for the planner
 //!
@@ -28,8 +29,8 @@ use crate::store::{StoreError, sql::rows::Columns};
 /// The column with the number of a row's call, which starts at 1.
 const CALL_NUMBER_COLUMN: usize = 0;
 
-/// Returns the one array parameter that is not about the calls. Its first element is the `limit` for the planner, and
-/// its second is the lock timeout.
+/// Returns the parameter with the settings of a batch. Its first element is the `limit` for the planner, and its second
+/// is the lock timeout.
 pub(super) fn batch_settings(lock_timeout_ms: i64) -> Value<'static> {
     let unreachable_limit = i64::MAX;
     Value::Integers(vec![Some(unreachable_limit), Some(lock_timeout_ms)])

@@ -47,8 +47,8 @@ const CITUS_WARNING: &str = "the database uses Citus, which is not supported for
 impl Table {
     /// Checks the table's format, its indexes and constraints, and that the store's writes work.
     pub(super) async fn check(&self) -> Result<(), StoreError> {
-        // The tables may have been swapped since the store's first call, so both are looked up again. A store that has
-        // already resolved its table keeps that result.
+        // The tables may have been swapped since the store's first call. So the records table is looked up again now,
+        // and the receipts table on its next use. A store that has already resolved its table keeps its statements.
         let resolved = self.look_up().await?;
         let _ = self.dialect.resolved.set(resolved);
         self.resolve().await?.receipts.doubt();

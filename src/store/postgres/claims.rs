@@ -4,7 +4,7 @@
 //! expired record is deleted first, because reusing its row would keep its receipts. An abandoned record is taken over
 //! if the claim names its fencing token. Any other record is returned unchanged.
 //!
-//! [`records`](super::records) calls [`claim_one`] for a single claim, and [`claim_batch`] for several. The
+//! [`adapter`](super::adapter) calls [`claim_one`] for a single claim, and [`claim_batch`] for several. The
 //! placeholders in braces are explained in [`statements`](super::statements), and the planner hints in
 //! [`batches`](super::batches).
 
@@ -42,13 +42,12 @@ pub(super) async fn claim_one(
     lock_timeout_ms: i64,
 ) -> WriteResult {
     let statements = table.statements();
+    let values = claim_parameters(id, claim, lock_timeout_ms);
 
     // Other sessions can change the record between these statements, so a claim may need several tries.
     for try_number in 1..=MAX_TRIES {
-        let mut values = insert_parameters(id, claim, lock_timeout_ms);
-        let mut rows = table.fetch(session, &statements.insert, &values).await?;
+        let mut rows = table.fetch(session, &statements.insert, &values[..INSERT_PARAMETER_COUNT]).await?;
         if rows.is_empty() {
-            values = take_over_or_read_parameters(id, claim, lock_timeout_ms);
             rows = table.fetch(session, &statements.take_over_or_read, &values).await?;
         }
 
@@ -64,8 +63,8 @@ pub(super) async fn claim_one(
         }
 
         // The record has expired, or has disappeared since the insert.
-        values = remove_expired_parameters(id, lock_timeout_ms);
-        table.fetch(session, &statements.remove_expired, &values).await?;
+        let removal_values = remove_expired_parameters(id, lock_timeout_ms);
+        table.fetch(session, &statements.remove_expired, &removal_values).await?;
     }
 
     Err(StoreError::unavailable("other sessions kept inserting and deleting the record during the claim"))
@@ -80,19 +79,6 @@ select $1::text, $2::text, 'STARTED', 1, $3::uuid, $4::bytea, {$5::int8}, {$6::i
 from {settings $8::int8}
 on conflict (scope, idempotency_key) do nothing
 returning 1::int8, attempt";
-
-fn insert_parameters<'a>(id: &'a RecordId, claim: &'a Claim, lock_timeout_ms: i64) -> Vec<Value<'a>> {
-    vec![
-        Value::scope(id),                            // $1
-        Value::key(id),                              // $2
-        Value::token(claim.token),                   // $3
-        Value::blob(claim.fingerprint.as_bytes()),   // $4
-        Value::duration(claim.lease.term),           // $5
-        Value::duration(claim.lease.life()),         // $6
-        Value::duration(initial_purge_delay(claim)), // $7
-        Value::integer(lock_timeout_ms),             // $8
-    ]
-}
 
 /// Takes over one record if it is abandoned and has the token that the claim replaces, and otherwise reads the record.
 /// Of concurrent claims, only one still finds the old token.
@@ -109,7 +95,11 @@ with taken as (
 select 1::int8, (select attempt from taken), {record}
 from {table} t where t.scope = $1::text and t.idempotency_key = $2::text and {by_index}";
 
-fn take_over_or_read_parameters<'a>(id: &'a RecordId, claim: &'a Claim, lock_timeout_ms: i64) -> Vec<Value<'a>> {
+/// [`INSERT`] replaces no token, so it takes the [`claim_parameters`] only up to `$8`.
+const INSERT_PARAMETER_COUNT: usize = 8;
+
+/// Lists the parameters of both [`INSERT`] and [`TAKE_OVER_OR_READ`].
+fn claim_parameters<'a>(id: &'a RecordId, claim: &'a Claim, lock_timeout_ms: i64) -> Vec<Value<'a>> {
     vec![
         Value::scope(id),                            // $1
         Value::key(id),                              // $2
@@ -128,8 +118,8 @@ pub(super) const REMOVE_EXPIRED: &str = r"
 delete from {table} t using {settings $3::int8}
 where t.scope = $1::text and t.idempotency_key = $2::text and t.expires_at <= clock_timestamp() and {by_index}";
 
-fn remove_expired_parameters(id: &RecordId, lock_timeout_ms: i64) -> Vec<Value<'_>> {
-    vec![
+fn remove_expired_parameters(id: &RecordId, lock_timeout_ms: i64) -> [Value<'_>; 3] {
+    [
         Value::scope(id),                // $1
         Value::key(id),                  // $2
         Value::integer(lock_timeout_ms), // $3

@@ -12,12 +12,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use sqlx::{AssertSqlSafe, Error, PgConnection, postgres::PgRow};
 
 use super::{
+    app_session::OPEN,
     dialect::{Resolved, Table},
     function::{Function, RUN_LOST, TRANSACTION_ENDED, UNEXPECTED_ROLE, WAIT_FOR_DISK},
     literals::scalar_literal,
     protocol::{Protocol, Value, execute, read_flag},
     sqlstate::{READ_ONLY_SQL_TRANSACTION, UNDEFINED_FUNCTION, has_code},
-    statements::handlers::{HAS_ROLE, OPEN, UNLESS_ABANDONED},
 };
 use crate::store::{
     Committed, StoreError,
@@ -140,6 +140,15 @@ async fn call_function_and_commit(
     }
 }
 
+/// A condition that is true if the handler has switched to another role.
+pub(super) const HAS_ROLE: &str = "current_setting('role') not in ('none', session_user)";
+
+/// A further condition on the record `t`, which is false once the layer has ended the record's lease.
+///
+/// The layer may end the lease if a commit times out, and nothing of the run may commit after that. A lease that has
+/// merely expired still allows the commit.
+pub(super) const UNLESS_ABANDONED: &str = "and t.lease_until > t.updated_at";
+
 /// Returns the body of [`Function::Complete`], which is the function form of [`COMPLETE_IN_TRANSACTION`]. Where that
 /// statement returns no row, the function raises an error.
 pub(super) fn function_body(table: &str) -> String {
@@ -191,7 +200,7 @@ fn parameters<'a>(call: &'a Call, handler_role: Option<&'a str>) -> Vec<Value<'a
 /// If the commit never arrives because the process or the network stopped, the idle timeout soon ends the session and
 /// unlocks the record. The lock timeout leaves time for a renewal of the same run, which may wait for an fsync or a
 /// standby. The `returning` clause restores the handler's lock timeout and role for the commit, which checks deferred
-/// constraints.
+/// constraints. The placeholders in braces are explained in [`statements`](super::statements).
 pub(super) const COMPLETE_IN_TRANSACTION: &str = "
 update {table} t set
     status = 'COMPLETED', response_status = $5::int8, response_body = $4::bytea,

@@ -15,11 +15,12 @@ use sqlx::{AssertSqlSafe, Error, PgConnection, Postgres};
 use tokio::sync::OnceCell;
 
 use super::{
+    app_session::IF_READ_ONLY,
     function::UsableFunctions,
     protocol::Protocol,
     session::{self, LastTimeout, Session},
     sqlstate::{self, class},
-    statements::{Statements, TAG, handlers::IF_READ_ONLY},
+    statements::{Statements, TAG},
     transaction::HandlerSessions,
 };
 use crate::store::{

@@ -3,7 +3,7 @@
 //! Each of them changes a record only if that record is live, is not completed, and still has the run's
 //! [fencing token](../../../ARCHITECTURE.md#glossary). So a run that a retry has superseded cannot write anything.
 //!
-//! [`records`](super::records) chooses the statement and sends it. The placeholders in braces are explained in
+//! [`adapter`](super::adapter) chooses the statement and sends it. The placeholders in braces are explained in
 //! [`statements`](super::statements), and the planner hints in [`batches`](super::batches).
 
 use std::time::Duration;
@@ -30,7 +30,7 @@ const NO_NEW_STEPS: &[u8] = &[];
 /// Renews the leases of a batch, moves each record's expiry by the same amount, and saves new step lists.
 ///
 /// A step list that arrives late never replaces a newer one. A lease of zero ends no later than `updated_at`, which
-/// [`UNLESS_ABANDONED`](super::statements::handlers::UNLESS_ABANDONED) relies on. `purge_at` changes only if it would
+/// [`UNLESS_ABANDONED`](super::completion::UNLESS_ABANDONED) relies on. `purge_at` changes only if it would
 /// be too late, or if the record has yet to be marked for the recovery scan.
 pub(super) const RENEW: &str = r"
 update {table} t set
@@ -123,7 +123,8 @@ pub(super) fn complete_parameters(calls: &[Call], lock_timeout_ms: i64) -> Vec<V
     ]
 }
 
-/// Stores one response, and thereby completes its record. It is [`COMPLETE`] without arrays.
+/// Stores one response, and thereby completes its record. The statement is [`COMPLETE`] without arrays, and
+/// returns 1 as the number of its call.
 pub(super) const COMPLETE_ONE: &str = r"
 update {table} t set
     status = 'COMPLETED', response_status = $5::int8, response_body = $4::bytea,

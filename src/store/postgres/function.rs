@@ -1,8 +1,9 @@
 //! Creates, finds and calls the server-side functions, which let a write share one message with its commit.
 //!
-//! That saves a round trip, during which the write would hold one of the application's connections. A function raises
-//! an error unless it has written its row, so the server then skips the `commit` that follows it. The functions hold no
-//! data, run with their caller's privileges, and are optional: without them, the store sends plain statements.
+//! That saves a round trip, during which the write would hold one of the application's connections. A function that
+//! writes raises an error unless it has written its row, so the server then skips the `commit` that follows it. The
+//! functions hold no data, run with their caller's privileges, and are optional: without them, the store sends plain
+//! statements.
 //!
 //! The alternatives are worse. The same statement as text would be planned each time. `prepare` needs session state,
 //! which poolers do not keep. With a procedure, `pg_stat_statements` would keep an entry for each `call`, including its
@@ -45,11 +46,12 @@ pub(super) enum Function {
     Complete,
     /// Inserts a receipt. Its body and its arguments are in [`receipts`].
     Receipt,
-    /// Saves the session's user and role before the closure of `Attempt::commit` runs. It fails unless every role may
-    /// call [`ReceiptWithRole`](Self::ReceiptWithRole).
+    /// Saves the session's user and role before the closure of `Attempt::commit` runs, as the plain statement
+    /// `SAVE_FIRST_ROLE` does. It fails unless every role may call [`ReceiptWithRole`](Self::ReceiptWithRole).
     KeepRole,
     /// Passes its arguments to [`Receipt`](Self::Receipt) under the role that [`KeepRole`](Self::KeepRole) has saved.
-    /// It is called under whichever role the closure has left the session with, and returns to that role.
+    /// It is called under whichever role the closure has left the session with, and returns to that role. Without
+    /// this function, `switch_to_first_role` and `switch_to_last_role` make these switches.
     ReceiptWithRole,
 }
 

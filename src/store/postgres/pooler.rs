@@ -38,9 +38,10 @@ const SECOND_CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The probe holds two connections, which may be the application's whole pool, so it must not take long on a slow link.
 const PROBE_TIME: Duration = Duration::from_millis(250);
 
+/// How many queries the probe sends in random order even on a slow link.
 const MIN_RANDOM_QUERIES: u32 = 6;
 
-/// Each query takes one bit of a random `u32`.
+/// The most queries that the probe sends in random order. Each of them takes one bit of a random `u32`.
 const MAX_RANDOM_QUERIES: u32 = u32::BITS;
 
 /// One of the probe's two connections.
@@ -92,7 +93,7 @@ impl Table {
     /// A pooler that shares sessions chooses one regardless of which client asks. Its choices could match a fixed order
     /// of clients, for example while it resets a session.
     async fn switches_in_random_order(&self, first: &mut Client, second: &mut Client) -> Result<bool, StoreError> {
-        // The first field of a UUID has no fixed bits.
+        // The first field of a random UUID has no fixed bits.
         let random_bits = random_uuid().as_fields().0;
         let mut fastest_round_trip = Duration::MAX;
 

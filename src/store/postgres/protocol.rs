@@ -50,7 +50,7 @@ impl Protocol {
 
 /// A parameter of a statement.
 ///
-/// For a [batch](Shape::Batch), it has one element for each call, and is sent as an array. For a
+/// For a [batch](Shape::Batch), a parameter is sent as an array, usually with one element for each call. For a
 /// [single](Shape::Single) call, it has one element, which is sent by itself.
 #[derive(Debug)]
 pub(super) enum Value<'a> {

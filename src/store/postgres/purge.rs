@@ -25,7 +25,8 @@ pub(super) async fn remove_expired(table: &Table, limit: usize) -> Result<Option
     let values = purge_parameters(limit, table.purge_cursor.load(Ordering::Relaxed));
 
     let session = table.acquire().await?;
-    let rows = match table.fetch_in_transaction(session, begin, time_limit, |all| &all.purge, &values).await? {
+    let statement = &table.statements().purge;
+    let rows = match table.fetch_in_transaction(session, begin, time_limit, statement, &values).await? {
         Ok(rows) => rows,
         Err(error) if has_code(&error, QUERY_CANCELED) => return Ok(None),
         Err(error) => return Err(table.failed(error)),
@@ -71,6 +72,7 @@ with due as materialized (
 )
 select count(*), floor(extract(epoch from max(purge_at)) * 1000000)::int8 from removed";
 
+// The columns of `PURGE`.
 const REMOVED_COUNT_COLUMN: usize = 0;
 const LAST_PURGE_AT_COLUMN: usize = 1;
 

@@ -203,8 +203,9 @@ impl ReceiptTable for Arc<Table> {
         // A serializable read would abort slow transactions that add a receipt to the same page of the index.
         let begin = "begin isolation level read committed".to_owned();
         let session = self.acquire().await?;
-        let fetched = self.fetch_in_transaction(session, begin, self.statement_time, |all| &all.read_receipts, &values);
-        fetched.await?.map_err(|error| self.failed(error))
+        let statement = &self.statements().read_receipts;
+        let result = self.fetch_in_transaction(session, begin, self.statement_time, statement, &values).await?;
+        result.map_err(|error| self.failed(error))
     }
 }
 
@@ -230,10 +231,10 @@ left join lateral (
     offset 0
 ) r on true";
 
-fn read_receipts_parameters(batch: &[Wanted]) -> Vec<Value<'_>> {
+fn read_receipts_parameters(batch: &[Wanted]) -> [Value<'_>; 5] {
     let first_name_hashes = batch.iter().map(|wanted| wanted.names[0].as_slice()).collect();
     let last_name_hashes = batch.iter().map(|wanted| wanted.names[1].as_slice()).collect();
-    vec![
+    [
         Value::scopes(batch.iter().map(|wanted| &wanted.id)), // $1
         Value::keys(batch.iter().map(|wanted| &wanted.id)),   // $2
         Value::Blobs(first_name_hashes),                      // $3
@@ -266,6 +267,7 @@ select (has_table_privilege(conrelid, 'select') and (not row_security_active(con
 from pg_constraint
 where conrelid = to_regclass($1::text) and confrelid = to_regclass($2::text) and cardinality(conkey) = 3";
 
+// The columns of `DESCRIBE_RECEIPTS`.
 const IS_READABLE_COLUMN: usize = 0;
 const IS_SERIALIZABLE_COLUMN: usize = 1;
 const IS_REPLICA_COLUMN: usize = 2;

@@ -1,6 +1,6 @@
 //! Adds missing indexes and constraints to the tables, without blocking writes.
 //!
-//! A table can lose them when it is copied, swapped or restored. Each migration ends with [`Table::repair`], which asks
+//! A table can lose them when it is copied, swapped or restored. Each migration ends with `Table::repair`, which asks
 //! [`inspection`] for the most urgent change, makes that change, and asks again. So it takes no lock if nothing is
 //! missing, and it resumes an interrupted migration. The receipts table is created in the same way.
 
@@ -119,7 +119,8 @@ impl Table {
             };
 
             let is_blocked = matches!(error.retry(), Retry::RowLocked | Retry::Conflict);
-            let is_worth_waiting = change.flaw.is_some() || first_try.elapsed() < OPTIONAL_TIMEOUT;
+            let is_required = change.flaw.is_some();
+            let is_worth_waiting = is_required || first_try.elapsed() < OPTIONAL_TIMEOUT;
             if is_blocked && is_worth_waiting {
                 pause(&name, first_try, last_try).await?;
                 continue;
@@ -128,7 +129,7 @@ impl Table {
             if let Some(flaw) = change.flaw {
                 return Err(flaw.unrepaired(&name, error));
             }
-            // This index is the only optional change, and it comes last.
+            // The index on `purge_at` is the only optional change, and it comes last.
             skipped(&name, "add the index on purge_at to");
             break;
         }

@@ -5,7 +5,7 @@
 //! completed. Both count as a success, but only once the first write is durable. If its session ended while it waited
 //! for a synchronous standby, that write is visible on the primary alone, and a failover would lose it.
 //!
-//! [`records`](super::records) calls [`confirm`] after each batch.
+//! [`adapter`](super::adapter) calls [`confirm`] after each batch.
 
 use std::iter;
 

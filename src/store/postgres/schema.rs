@@ -1,7 +1,7 @@
 //! Defines the store's tables, creates the records table, and looks it up.
 //!
-//! `PostgresStore::migrate` calls [`Table::migrate`] for the table and its functions, and then lets
-//! [`repair`](super::repair) add whatever else is missing. A store that has not migrated calls [`Table::look_up`]
+//! `PostgresStore::migrate` calls `Table::migrate` for the table and its functions, and then lets
+//! [`repair`](super::repair) add whatever else is missing. A store that has not migrated calls `Table::look_up`
 //! before its first statement. Both reject a table that has a newer format or belongs to another application.
 
 use std::sync::Arc;
@@ -30,12 +30,6 @@ pub(super) const MIGRATION_LOCK: i64 = 0x746f_7765_7269_6465;
 /// The rest leaves room for responses, and a completion that finds room in its page needs no new index entries. With a
 /// lower fill factor, more completions would find room under load, but the table would be larger and no faster.
 const FILL_FACTOR: u32 = 70;
-
-// The columns of the query that describes the records table.
-const SCHEMA_COLUMN: usize = 0;
-const ROLE_COLUMN: usize = 1;
-const COMMENT_COLUMN: usize = 2;
-const COLUMN_NAMES_COLUMN: usize = 3;
 
 /// The records table as a migration has left it.
 struct Migrated {
@@ -209,14 +203,8 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
     async fn find(&self, connection: &mut PgConnection) -> Result<Option<Resolved>, StoreError> {
         let failed = |error| self.failed(error);
         let name = self.name();
-        let query = format!(
-            "{TAG} select n.nspname::text, current_setting('role'), obj_description(c.oid, 'pg_class'), \
-                 (select string_agg(attname, ' ' order by attname) from pg_attribute \
-                  where attrelid = c.oid and attnum > 0 and not attisdropped) \
-             from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.oid = to_regclass('{}')",
-            name.replace('\'', "''")
-        );
-        let row = sqlx::raw_sql(AssertSqlSafe(query)).fetch_optional(&mut *connection).await.map_err(failed)?;
+        let query = AssertSqlSafe(describe_table_query(&name));
+        let row = sqlx::raw_sql(query).fetch_optional(&mut *connection).await.map_err(failed)?;
         let Some(row) = row else { return Ok(None) };
         let text = |column: usize| row.try_get::<Option<String>, _>(column).map_err(failed);
 
@@ -233,3 +221,20 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         Ok(Some(Resolved::new(qualified_name, &role, &functions)))
     }
 }
+
+/// Returns the query that describes the table with this quoted name. It selects no row if the table does not exist.
+fn describe_table_query(name: &str) -> String {
+    format!(
+        "{TAG} select n.nspname::text, current_setting('role'), obj_description(c.oid, 'pg_class'), \
+             (select string_agg(attname, ' ' order by attname) from pg_attribute \
+              where attrelid = c.oid and attnum > 0 and not attisdropped) \
+         from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.oid = to_regclass('{}')",
+        name.replace('\'', "''")
+    )
+}
+
+// The columns of `describe_table_query`.
+const SCHEMA_COLUMN: usize = 0;
+const ROLE_COLUMN: usize = 1;
+const COMMENT_COLUMN: usize = 2;
+const COLUMN_NAMES_COLUMN: usize = 3;

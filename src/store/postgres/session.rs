@@ -18,7 +18,7 @@ use super::{
     dialect::Table,
     protocol::{Protocol, Value, execute},
     sqlstate::{DEADLOCK_DETECTED, SERIALIZATION_FAILURE},
-    statements::{Statement, Statements, TAG},
+    statements::{Statement, TAG},
 };
 use crate::store::{
     StoreError,
@@ -86,7 +86,7 @@ impl Table {
         mut session: Session,
         begin: String,
         time_limit: Duration,
-        statement: fn(&Statements) -> &Statement,
+        statement: &Statement,
         values: &[Value<'_>],
     ) -> Result<Result<Vec<PgRow>, Error>, StoreError> {
         let protocol = self.protocol_for(&session);
@@ -94,7 +94,7 @@ impl Table {
 
         let in_transaction = async {
             let mut transaction = connection.begin_with(AssertSqlSafe(begin)).await?;
-            let fetched = execute(&mut transaction, protocol, statement(self.statements()), values).await;
+            let fetched = execute(&mut transaction, protocol, statement, values).await;
             // After an error, the commit rolls back. It is awaited, so that the next statement finds the rows unlocked.
             let committed = transaction.commit().await;
             let rows = fetched?;

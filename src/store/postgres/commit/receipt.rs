@@ -4,27 +4,40 @@
 //!
 //! 1. One message calls a [server-side function](super::super::function) and commits.
 //! 2. Without that function, the message has the plain insert, which the server has to plan each time.
-//! 3. If the receipt must not be sent as text, it is bound as a parameter, which takes three messages.
+//! 3. If the receipt is too long or must not be sent as text, it is bound as a parameter, which takes three messages.
+//!
+//! The closure may switch roles. The session's *first* user and role are those before the closure runs, and its *last*
+//! ones are those afterwards. The receipt is inserted under the first role if possible, and the commit runs under the
+//! last one.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use sqlx::{AssertSqlSafe, Error, PgConnection, query, raw_sql};
 
-use super::CommitTransaction;
+use super::{
+    CommitTransaction,
+    guards::{ALLOW_COMMIT, RESTORE_SPARE, fail_if_ended},
+};
 use crate::store::{
     ReceiptStatement,
     postgres::{
         function::{Function, is_unusable},
-        statements::{
-            commits::{
-                ALLOW_COMMIT, BEFORE_CALL, RESTORE_SPARE, UNDO_CALL, fail_if_ended, switch_to_first_role,
-                switch_to_last_role,
-            },
-            join, receipts_of,
-        },
+        statements::{join, quoted, receipts_of},
     },
     sql::logging::muted,
 };
+
+/// The length of the placeholder in a receipt's statement.
+const PLACEHOLDER_LEN: usize = "$1".len();
+
+/// Sets a savepoint that preserves the closure's writes if the receipt function cannot be called, so that the plain
+/// receipt statement can be sent instead.
+///
+/// A check before the transaction would leave a gap in which the function could be dropped or its privilege revoked.
+const BEFORE_CALL: &str = "savepoint tower_idempotency_receipt";
+
+/// Returns to the savepoint of [`BEFORE_CALL`] after the call has failed.
+const UNDO_CALL: &str = "rollback to savepoint tower_idempotency_receipt";
 
 /// The SQL around the insert of a receipt, in the order in which it is sent.
 struct Surroundings {
@@ -55,7 +68,7 @@ impl CommitTransaction {
         self.pool_state.remember_table_of(receipt);
         let around = self.surroundings(receipt);
 
-        let Some((start, rest)) = receipt.around_parameter("$1".len()) else {
+        let Some((start, rest)) = receipt.around_parameter(PLACEHOLDER_LEN) else {
             return send_with_bound_parameter(connection, receipt, &around).await;
         };
         let plain_insert = || around.with_role_switches(&format!("{start}'{}'{rest}", receipt.parameter));
@@ -142,4 +155,51 @@ async fn send_with_bound_parameter(
 async fn send_muted(connection: &mut PgConnection, message: String) -> Result<(), Error> {
     muted(raw_sql(AssertSqlSafe(message)).execute(connection)).await?;
     Ok(())
+}
+
+/// Saves the session's user and role before the closure runs. The saved values survive a `commit and chain`.
+pub(super) const SAVE_FIRST_ROLE: &str = "select set_config('tower_idempotency.first_user', session_user, false), \
+    set_config('tower_idempotency.first_role', current_setting('role'), false)";
+
+/// Two expressions that save the user and the role that the closure has left the session with.
+const SAVE_LAST_ROLE: &str = "set_config('tower_idempotency.last_user', session_user, true), \
+    set_config('tower_idempotency.last_role', current_setting('role'), true)";
+
+/// Returns the statement that precedes a receipt.
+///
+/// It switches back to the session's original role, because a role for row-level security may not have access to the
+/// store's tables. If the original role may not insert into the receipts table, the closure's role is kept.
+fn switch_to_first_role(receipts_table: &str) -> String {
+    let receipts = quoted(receipts_table);
+    let to_first = switch_to_saved("first");
+    let to_last = switch_to_saved("last");
+
+    // Without the `usage` privilege on the schema, checking the table's privilege would raise an error.
+    let may_insert = format!(
+        "case when has_schema_privilege((parse_ident({receipts}))[1], 'usage') \
+         then has_any_column_privilege({receipts}, 'insert') else false end"
+    );
+    format!("select {SAVE_LAST_ROLE}, {to_first}, case when not {may_insert} then concat({to_last}) end")
+}
+
+/// Returns the statement that follows a receipt. The commit runs deferred triggers, which need the closure's role.
+fn switch_to_last_role() -> String {
+    format!("select {}", switch_to_saved("last"))
+}
+
+/// Returns two expressions that switch to the user and the role that were saved as `first` or as `last`.
+fn switch_to_saved(prefix: &str) -> String {
+    // The user comes first, because changing the user resets the role.
+    let user = restore_setting("session_authorization", prefix, "user");
+    let role = restore_setting("role", prefix, "role");
+    format!("{user}, {role}")
+}
+
+/// Returns an expression that gives a setting the value of `tower_idempotency.{prefix}_{name}` until the transaction
+/// ends. After `reset all`, the saved value is gone, and nothing changes.
+fn restore_setting(setting: &str, prefix: &str, name: &str) -> String {
+    let saved = format!("current_setting('tower_idempotency.{prefix}_{name}', true)");
+    format!(
+        "case when {saved} not in ('', current_setting('{setting}')) then set_config('{setting}', {saved}, true) end"
+    )
 }
