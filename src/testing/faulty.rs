@@ -1,4 +1,7 @@
-//! A store wrapper for fault injection.
+//! [`Faulty`], a store wrapper for fault injection.
+//!
+//! A test schedules [`Fault`]s for an [`Operation`], and each operation keeps them in its [`Plan`]. The wrapper passes
+//! its calls through [`Plans::inject`], which applies the next fault before or after the call of the inner store.
 
 use std::{
     collections::VecDeque,
@@ -9,6 +12,7 @@ use std::{
 
 use async_trait::async_trait;
 use http::Extensions;
+use tokio::time::sleep;
 
 use crate::{
     fingerprint::FingerprintKeys,
@@ -108,23 +112,6 @@ pub enum Fault {
     HangAfter,
 }
 
-#[derive(Debug)]
-struct FaultyTransaction {
-    inner: Box<dyn StoreTransaction>,
-    plans: Plans,
-}
-
-/// One plan for each operation. The store shares them with its transactions.
-#[derive(Debug, Clone, Default)]
-struct Plans(Arc<Mutex<[Plan; 6]>>);
-
-#[derive(Debug, Default)]
-struct Plan {
-    calls: usize,
-    next: VecDeque<Fault>,
-    all: Option<Fault>,
-}
-
 impl<S> Faulty<S> {
     /// Wraps a store, with no faults scheduled.
     #[must_use]
@@ -134,7 +121,7 @@ impl<S> Faulty<S> {
 
     /// Makes the next call of the operation fail. If you schedule several faults, each affects one call, in order.
     pub fn fail_next(&self, operation: Operation, fault: Fault) {
-        self.plans.plan(operation, |plan| plan.next.push_back(fault));
+        self.plans.with_plan(operation, |plan| plan.next.push_back(fault));
     }
 
     /// Makes every call of the operation fail until you call [`heal`](Self::heal). Faults from
@@ -151,7 +138,7 @@ impl<S> Faulty<S> {
     /// # }
     /// ```
     pub fn fail_all(&self, operation: Operation, fault: Fault) {
-        self.plans.plan(operation, |plan| plan.all = Some(fault));
+        self.plans.with_plan(operation, |plan| plan.all = Some(fault));
     }
 
     /// Removes all scheduled faults. Calls that are already hanging continue to hang.
@@ -165,7 +152,7 @@ impl<S> Faulty<S> {
     /// Returns how many calls of the operation have started, including failed ones.
     #[must_use]
     pub fn calls(&self, operation: Operation) -> usize {
-        self.plans.plan(operation, |plan| plan.calls)
+        self.plans.with_plan(operation, |plan| plan.calls)
     }
 
     /// Returns the wrapped store. Calls on it bypass the faults.
@@ -175,42 +162,76 @@ impl<S> Faulty<S> {
     }
 }
 
+/// The number of variants of [`Operation`].
+const OPERATION_COUNT: usize = 6;
+
+/// The plan of each operation, indexed by the [`Operation`]'s discriminant. A store shares them with its transactions.
+#[derive(Debug, Clone, Default)]
+struct Plans(Arc<Mutex<[Plan; OPERATION_COUNT]>>);
+
+/// The faults that are scheduled for one operation.
+#[derive(Debug, Default)]
+struct Plan {
+    /// How many calls have started, with or without a fault.
+    calls: usize,
+    /// The faults from [`Faulty::fail_next`], which each affect one call.
+    next: VecDeque<Fault>,
+    /// The fault from [`Faulty::fail_all`], which affects every call while `next` is empty.
+    all: Option<Fault>,
+}
+
 impl Plans {
-    async fn run<T>(
+    /// Awaits a call of the inner store, with the fault that is scheduled for it.
+    ///
+    /// A future does nothing until it is polled, so a `call` that is never awaited does not reach the store.
+    async fn inject<T>(
         &self,
         operation: Operation,
         call: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let fault = self.plan(operation, |plan| {
-            plan.calls += 1;
-            plan.next.pop_front().or(plan.all)
-        });
+        let Some(fault) = self.with_plan(operation, Plan::start_call) else {
+            return call.await;
+        };
+
         match fault {
-            Some(Fault::BeforeEffect) => {
-                return Err(StoreError::unavailable("an injected fault, before the call took effect"));
+            Fault::BeforeEffect => Err(StoreError::unavailable("an injected fault, before the call took effect")),
+            Fault::AfterEffect => {
+                let _lost_reply = call.await;
+                Err(StoreError::unavailable("an injected fault, after the call took effect"))
             }
-            Some(Fault::HangBefore) => pending().await,
-            Some(Fault::DelayBefore(delay)) => tokio::time::sleep(delay).await,
-            _ => {}
-        }
-        let outcome = call.await;
-        match fault {
-            Some(Fault::AfterEffect) => {
-                return Err(StoreError::unavailable("an injected fault, after the call took effect"));
+            Fault::DelayBefore(delay) => {
+                sleep(delay).await;
+                call.await
             }
-            Some(Fault::HangAfter) => pending().await,
-            Some(Fault::DelayAfter(delay)) => tokio::time::sleep(delay).await,
-            _ => {}
+            Fault::DelayAfter(delay) => {
+                let reply = call.await;
+                sleep(delay).await;
+                reply
+            }
+            Fault::HangBefore => pending().await,
+            Fault::HangAfter => {
+                let _lost_reply = call.await;
+                pending().await
+            }
         }
-        outcome
     }
 
-    fn plan<T>(&self, operation: Operation, change: impl FnOnce(&mut Plan) -> T) -> T {
-        change(&mut self.lock()[operation as usize])
+    /// Calls `access` with the operation's plan, while the lock is held.
+    fn with_plan<T>(&self, operation: Operation, access: impl FnOnce(&mut Plan) -> T) -> T {
+        let mut plans = self.lock();
+        access(&mut plans[operation as usize])
     }
 
-    fn lock(&self) -> MutexGuard<'_, [Plan; 6]> {
+    fn lock(&self) -> MutexGuard<'_, [Plan; OPERATION_COUNT]> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Plan {
+    /// Counts a new call, and takes the fault for it, if one is scheduled.
+    fn start_call(&mut self) -> Option<Fault> {
+        self.calls += 1;
+        self.next.pop_front().or(self.all)
     }
 }
 
@@ -218,7 +239,7 @@ impl Plans {
 #[deny(clippy::missing_trait_methods)]
 impl<S: Store> Store for Faulty<S> {
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.plans.run(Operation::Claim, self.inner.claim(id, claim)).await
+        self.plans.inject(Operation::Claim, self.inner.claim(id, claim)).await
     }
 
     async fn renew(
@@ -228,7 +249,7 @@ impl<S: Store> Store for Faulty<S> {
         lease: Lease,
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
-        self.plans.run(Operation::Renew, self.inner.renew(id, token, lease, steps)).await
+        self.plans.inject(Operation::Renew, self.inner.renew(id, token, lease, steps)).await
     }
 
     async fn complete(
@@ -238,19 +259,19 @@ impl<S: Store> Store for Faulty<S> {
         response: &StoredResponse,
         retention: Duration,
     ) -> Result<Fenced, StoreError> {
-        self.plans.run(Operation::Complete, self.inner.complete(id, token, response, retention)).await
+        self.plans.inject(Operation::Complete, self.inner.complete(id, token, response, retention)).await
     }
 
     async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.plans.run(Operation::Release, self.inner.release(id, token)).await
+        self.plans.inject(Operation::Release, self.inner.release(id, token)).await
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        self.plans.run(Operation::Lookup, self.inner.lookup(id)).await
+        self.plans.inject(Operation::Lookup, self.inner.lookup(id)).await
     }
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-        self.plans.run(Operation::Purge, self.inner.purge(limit)).await
+        self.plans.inject(Operation::Purge, self.inner.purge(limit)).await
     }
 
     async fn keeps_receipts(&self) -> Result<bool, StoreError> {
@@ -268,7 +289,7 @@ impl<S: Store> Store for Faulty<S> {
     }
 
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        self.plans.run(Operation::Lookup, self.inner.receipts(id, token)).await
+        self.plans.inject(Operation::Lookup, self.inner.receipts(id, token)).await
     }
 
     async fn find_receipt(
@@ -277,19 +298,19 @@ impl<S: Store> Store for Faulty<S> {
         token: Token,
         name_hash: &str,
     ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        self.plans.run(Operation::Lookup, self.inner.find_receipt(id, token, name_hash)).await
+        self.plans.inject(Operation::Lookup, self.inner.find_receipt(id, token, name_hash)).await
     }
 
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        self.plans.run(Operation::Claim, self.inner.replace_token(id, claim)).await
+        self.plans.inject(Operation::Claim, self.inner.replace_token(id, claim)).await
     }
 
     async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
-        self.plans.run(Operation::Complete, self.inner.erase(id, token, replacement)).await
+        self.plans.inject(Operation::Complete, self.inner.erase(id, token, replacement)).await
     }
 
     async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.plans.run(Operation::Release, self.inner.forget(id, token)).await
+        self.plans.inject(Operation::Release, self.inner.forget(id, token)).await
     }
 
     async fn amend(
@@ -300,7 +321,7 @@ impl<S: Store> Store for Faulty<S> {
         response: &StoredResponse,
         retention: Duration,
     ) -> Result<Fenced, StoreError> {
-        self.plans.run(Operation::Complete, self.inner.amend(id, token, new_token, response, retention)).await
+        self.plans.inject(Operation::Complete, self.inner.amend(id, token, new_token, response, retention)).await
     }
 
     fn as_inspect(&self) -> Option<&dyn Inspect> {
@@ -320,40 +341,54 @@ impl<S: Store> Store for Faulty<S> {
 #[deny(clippy::missing_trait_methods)]
 impl<S: Inspect> Inspect for Faulty<S> {
     async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
-        self.plans.run(Operation::Lookup, self.inner.list(filter, after, limit)).await
+        self.plans.inject(Operation::Lookup, self.inner.list(filter, after, limit)).await
     }
 
     fn keep_abandoned<'a>(&'a self, id: &'a RecordId, token: Token, unsettled: Duration) -> Option<Keeping<'a>> {
-        Some(Box::pin(self.plans.run(Operation::Renew, self.inner.keep_abandoned(id, token, unsettled)?)))
+        let call = self.inner.keep_abandoned(id, token, unsettled)?;
+        Some(Box::pin(self.plans.inject(Operation::Renew, call)))
     }
 }
 
 #[deny(clippy::missing_trait_methods)]
 impl<S: TransactionalStore> TransactionalStore for Faulty<S> {
     fn prepare(&self, id: &RecordId, token: Token, extensions: &mut Extensions) -> Box<dyn StoreTransaction> {
-        Box::new(FaultyTransaction { inner: self.inner.prepare(id, token, extensions), plans: self.plans.clone() })
+        let inner = self.inner.prepare(id, token, extensions);
+        Box::new(FaultyTransaction { inner, plans: self.plans.clone() })
     }
+}
+
+/// A transaction of the inner store, whose commit gets the faults of [`Operation::Complete`].
+#[derive(Debug)]
+struct FaultyTransaction {
+    inner: Box<dyn StoreTransaction>,
+    plans: Plans,
 }
 
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl StoreTransaction for FaultyTransaction {
     async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError> {
+        // An unused transaction writes nothing. The layer then calls `Store::complete`, which gets the fault instead.
         if self.inner.is_untouched() {
             return self.inner.commit(response, retention).await;
         }
+
+        // The inner transaction stays open if a fault skips its commit, or if the commit rejects the response.
         let mut is_open = true;
         let commit = async {
-            let committed = self.inner.commit(response, retention).await;
-            is_open = committed.as_ref().is_err_and(StoreError::is_rejected);
-            committed
+            let inner_result = self.inner.commit(response, retention).await;
+            is_open = inner_result.as_ref().is_err_and(StoreError::is_rejected);
+            inner_result
         };
-        let committed = self.plans.run(Operation::Complete, commit).await;
+        let result = self.plans.inject(Operation::Complete, commit).await;
+
         // The caller relies on a failed commit to end the transaction, unless the response was rejected.
-        if is_open && committed.as_ref().is_err_and(|error| !error.is_rejected()) {
+        let caller_expects_rollback = result.as_ref().is_err_and(|error| !error.is_rejected());
+        if is_open && caller_expects_rollback {
             self.inner.rollback().await;
         }
-        committed
+        result
     }
 
     async fn rollback(&mut self) {

@@ -1,4 +1,7 @@
-//! What users give to a crash test: a request and a check.
+//! What users give to a crash test: a function that sends the request, and a check of its side effects.
+//!
+//! A trial boxes both, so that the rest of the test does not depend on their types. [`Process`](super::Process) calls
+//! the first for each try of the client. The check runs afterwards, and its panic becomes a [`Harm`] for the report.
 
 use std::{
     any::Any,
@@ -12,12 +15,16 @@ use futures_util::FutureExt;
 
 use super::report::Harm;
 
+/// A boxed future that need not be `Send`.
 type LocalFuture<T> = Pin<Box<dyn Future<Output = T>>>;
 
 /// The functions that send the request to each version of the handler.
+///
+/// `S` is a `dyn Fn`. It is a parameter because only an [`AsyncTrial`] needs functions that are `Send`.
 pub(super) struct Versions<S: ?Sized> {
+    /// Sends the request to the version that crashes.
     pub(super) first: Box<S>,
-    /// The version that is deployed after the crash, if it is another one.
+    /// Sends the request to the version that is deployed after the crash. Without it, `first` gets the retries too.
     pub(super) next: Option<Box<S>>,
 }
 
@@ -45,8 +52,9 @@ impl Trial {
         self
     }
 
+    /// Runs the user's check, and catches its panic.
     pub(super) fn check(&self) -> Result<(), Harm> {
-        catch_unwind(AssertUnwindSafe(|| (self.check)())).map_err(message).map_err(Harm::FailedCheck)
+        catch_unwind(AssertUnwindSafe(|| (self.check)())).map_err(failed_check)
     }
 }
 
@@ -59,6 +67,7 @@ impl fmt::Debug for Trial {
 /// A [`Trial`] with an async check, for [`test_async`](super::test_async).
 pub struct AsyncTrial {
     pub(super) versions: Versions<dyn Fn() -> LocalFuture<bool> + Send>,
+    /// Runs the user's check when it is awaited, and catches its panic.
     pub(super) check: LocalFuture<Result<(), Harm>>,
 }
 
@@ -73,10 +82,11 @@ impl AsyncTrial {
         send: impl Fn() -> F + Send + 'static,
         check: impl AsyncFnOnce() + 'static,
     ) -> Self {
-        let check = AssertUnwindSafe(async move { check().await }).catch_unwind();
+        // `check` is called inside the future, so it starts only after the client's last try.
+        let caught = AssertUnwindSafe(async move { check().await }).catch_unwind();
         Self {
             versions: Versions { first: Box::new(move || Box::pin(send())), next: None },
-            check: Box::pin(async { check.await.map_err(message).map_err(Harm::FailedCheck) }),
+            check: Box::pin(async { caught.await.map_err(failed_check) }),
         }
     }
 
@@ -94,9 +104,15 @@ impl fmt::Debug for AsyncTrial {
     }
 }
 
-fn message(panic: Box<dyn Any + Send>) -> String {
-    match panic.downcast::<String>() {
-        Ok(text) => *text,
-        Err(panic) => panic.downcast_ref::<&str>().copied().unwrap_or("the check failed").to_owned(),
-    }
+/// Turns the panic of a check into a harm with the panic's message.
+fn failed_check(panic: Box<dyn Any + Send>) -> Harm {
+    // The payload of `panic!` is a `String` if the message has arguments, and a `&str` otherwise.
+    let message = if let Some(text) = panic.downcast_ref::<String>() {
+        text.as_str()
+    } else if let Some(text) = panic.downcast_ref::<&str>() {
+        text
+    } else {
+        "the check failed"
+    };
+    Harm::FailedCheck(message.to_owned())
 }

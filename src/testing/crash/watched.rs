@@ -1,17 +1,21 @@
 //! The store wrapper that tells a crash test about each write.
+//!
+//! [`Watched`] passes the writes of a run through [`Process::observe_write`], which adds a crash point on both sides of
+//! the write, and remembers its name for the report. Other calls go straight to the inner store. The wrapper also ends
+//! the [leases](../../../ARCHITECTURE.md#glossary) of a crashed process, so that a retry need not wait for them.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use http::Extensions;
 
-use super::process::{ENDED, Process, Write};
+use super::process::{DEAD_LEASE, Process, Write};
 use crate::{
     fingerprint::FingerprintKeys,
     response::StoredResponse,
     store::{
         Claim, Claimed, Committed, Fenced, Inspect, Lease, ReceiptStatement, Record, RecordId, State, Store,
-        StoreError, StoreTransaction, Token, TransactionMonitor, TransactionalStore,
+        StoreError, StoreTransaction, StoredStep, Token, TransactionMonitor, TransactionalStore,
         steps::{Flag, decode},
     },
 };
@@ -31,44 +35,12 @@ impl Process {
     }
 }
 
-impl<S: Store> Watched<S> {
-    /// Ends the lease of a record if its process is dead, and returns whether the record has to be read again. A
-    /// restart cannot end every lease, because the last write of a dead process may reach the database later.
-    async fn end_dead_lease(&self, id: &RecordId, record: &Record) -> Result<bool, StoreError> {
-        let is_dead = matches!(record.state, State::InFlight { .. }) && self.process.is_dead(record.token);
-        if is_dead {
-            let _ = self.store.renew(id, record.token, ENDED, None).await?;
-        }
-        Ok(is_dead)
-    }
-
-    /// Names a write after the step that it finishes, or else after the step that it starts. Decisions and commits are
-    /// ignored, because they are only saved along with another write.
-    fn name_write(&self, stored: &StoredResponse) -> Write {
-        let steps = decode(stored).unwrap_or_default();
-        let written = self.process.writes();
-        let calls = steps.iter().filter(|step| !step.flags.has(Flag::Decision) && !step.flags.has(Flag::Receipt));
-        let finished = calls.clone().filter(|step| step.is_finished()).map(|step| Write::Step(step.name().into()));
-        let begun = calls.filter(|step| !step.is_finished()).map(|step| Write::Intent(step.name().into()));
-        finished.chain(begun).find(|write| !written.contains(write)).unwrap_or(Write::Progress)
-    }
-}
-
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl<S: Store> Store for Watched<S> {
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        // Before the call, because the process may die while the reply is on its way.
-        self.process.add_claim(Arc::downgrade(&self.store) as _, id.clone(), claim.token);
-        let claimed = async {
-            match self.store.claim(id, claim).await? {
-                Claimed::Existing(record) if self.end_dead_lease(id, &record).await? => {
-                    self.store.claim(id, claim).await
-                }
-                claimed => Ok(claimed),
-            }
-        };
-        self.process.write(Write::Claim, claimed).await
+        self.note_claim(id, claim);
+        self.process.observe_write(Write::Claim, self.claim_despite_dead_owner(id, claim)).await
     }
 
     async fn renew(
@@ -78,11 +50,16 @@ impl<S: Store> Store for Watched<S> {
         lease: Lease,
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
-        if lease.term.is_zero() {
-            return self.process.write(Write::Response, self.store.renew(id, token, lease, steps)).await;
-        }
-        let Some(steps) = steps else { return self.store.renew(id, token, lease, None).await };
-        self.process.write(self.name_write(steps), self.store.renew(id, token, lease, Some(steps))).await
+        let name = if lease.term.is_zero() {
+            // The run abandons its record, which is its final write.
+            Write::Response
+        } else if let Some(steps) = steps {
+            self.name_step_list_write(steps)
+        } else {
+            // This call only extends the lease, and saves no progress.
+            return self.store.renew(id, token, lease, None).await;
+        };
+        self.process.observe_write(name, self.store.renew(id, token, lease, steps)).await
     }
 
     async fn complete(
@@ -92,18 +69,22 @@ impl<S: Store> Store for Watched<S> {
         response: &StoredResponse,
         retention: Duration,
     ) -> Result<Fenced, StoreError> {
-        self.process.write(Write::Response, self.store.complete(id, token, response, retention)).await
+        self.process.observe_write(Write::Response, self.store.complete(id, token, response, retention)).await
     }
 
     async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.process.write(Write::Response, self.store.release(id, token)).await
+        self.process.observe_write(Write::Response, self.store.release(id, token)).await
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        match self.store.lookup(id).await? {
-            Some(record) if self.end_dead_lease(id, &record).await? => self.store.lookup(id).await,
-            record => Ok(record),
+        let found = self.store.lookup(id).await?;
+        if let Some(record) = &found
+            && self.has_dead_owner(record)
+        {
+            self.end_lease(id, record.token).await?;
+            return self.store.lookup(id).await;
         }
+        Ok(found)
     }
 
     async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
@@ -125,7 +106,9 @@ impl<S: Store> Store for Watched<S> {
     }
 
     async fn receipts(&self, id: &RecordId, token: Token) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        self.process.write_if(Write::Receipt, self.store.receipts(id, token), has_receipt).await
+        // The application commits a receipt on its own connection, so the wrapper sees only the read that follows.
+        let read = self.store.receipts(id, token);
+        self.process.observe_possible_write(Write::Receipt, read, has_found_receipt).await
     }
 
     async fn find_receipt(
@@ -134,12 +117,13 @@ impl<S: Store> Store for Watched<S> {
         token: Token,
         name_hash: &str,
     ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-        self.process.write_if(Write::Receipt, self.store.find_receipt(id, token, name_hash), has_receipt).await
+        let read = self.store.find_receipt(id, token, name_hash);
+        self.process.observe_possible_write(Write::Receipt, read, has_found_receipt).await
     }
 
     async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        self.process.add_claim(Arc::downgrade(&self.store) as _, id.clone(), claim.token);
-        self.process.write(Write::NewToken, self.store.replace_token(id, claim)).await
+        self.note_claim(id, claim);
+        self.process.observe_write(Write::NewToken, self.store.replace_token(id, claim)).await
     }
 
     async fn erase(&self, id: &RecordId, token: Token, replacement: &StoredResponse) -> Result<Fenced, StoreError> {
@@ -175,8 +159,62 @@ impl<S: Store> Store for Watched<S> {
     }
 }
 
-fn has_receipt(found: &Result<Option<Vec<StoredResponse>>, StoreError>) -> bool {
-    matches!(found, Ok(Some(found)) if !found.is_empty())
+impl<S: Store> Watched<S> {
+    /// Tells the process about a claim, so that it can end the claim's lease after a crash.
+    ///
+    /// Call this before the claim is sent, because the process may die while the store's reply is on its way.
+    fn note_claim(&self, id: &RecordId, claim: &Claim) {
+        let store = Arc::downgrade(&self.store);
+        self.process.note_claim(store, id.clone(), claim.token);
+    }
+
+    /// Sends a claim. If a dead process still holds the record, ends that lease and sends the claim again.
+    async fn claim_despite_dead_owner(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
+        let claimed = self.store.claim(id, claim).await?;
+        if let Claimed::Existing(record) = &claimed
+            && self.has_dead_owner(record)
+        {
+            self.end_lease(id, record.token).await?;
+            return self.store.claim(id, claim).await;
+        }
+        Ok(claimed)
+    }
+
+    /// Returns whether a record is still in flight under the token of a dead process.
+    ///
+    /// A restart cannot end every lease, because the last write of a dead process may reach the database later.
+    fn has_dead_owner(&self, record: &Record) -> bool {
+        matches!(record.state, State::InFlight { .. }) && self.process.is_dead_token(record.token)
+    }
+
+    async fn end_lease(&self, id: &RecordId, token: Token) -> Result<(), StoreError> {
+        // The caller reads the record again, so it does not matter whether the token was still current.
+        let _ = self.store.renew(id, token, DEAD_LEASE, None).await?;
+        Ok(())
+    }
+
+    /// Names a write of the step list after the step that it finishes, or else after the step that it starts.
+    ///
+    /// Each write has the whole list, so what is new shows only in a comparison with the earlier writes.
+    fn name_step_list_write(&self, step_list: &StoredResponse) -> Write {
+        let mut steps = decode(step_list).unwrap_or_default();
+        steps.retain(causes_its_own_write);
+        let earlier_writes = self.process.writes();
+
+        let results = steps.iter().filter(|step| step.is_finished()).map(|step| Write::Step(step.name().into()));
+        let intents = steps.iter().filter(|step| !step.is_finished()).map(|step| Write::Intent(step.name().into()));
+        let first_new = results.chain(intents).find(|write| !earlier_writes.contains(write));
+        first_new.unwrap_or(Write::Progress)
+    }
+}
+
+/// Returns `false` for decisions and commits, which are saved in the step list only along with another write.
+fn causes_its_own_write(step: &StoredStep) -> bool {
+    !step.flags.has(Flag::Decision) && !step.flags.has(Flag::Receipt)
+}
+
+fn has_found_receipt(result: &Result<Option<Vec<StoredResponse>>, StoreError>) -> bool {
+    matches!(result, Ok(Some(receipts)) if !receipts.is_empty())
 }
 
 impl<S: TransactionalStore> TransactionalStore for Watched<S> {
@@ -187,9 +225,11 @@ impl<S: TransactionalStore> TransactionalStore for Watched<S> {
     }
 }
 
+/// A transaction of the inner store, whose commit is the final write of its run.
 #[derive(Debug)]
 struct WatchedTransaction {
     transaction: Box<dyn StoreTransaction>,
+    /// Shows how the handler has used the transaction.
     monitor: TransactionMonitor,
     process: Process,
 }
@@ -197,12 +237,15 @@ struct WatchedTransaction {
 #[async_trait]
 impl StoreTransaction for WatchedTransaction {
     async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError> {
+        // A dropped guard has undone its writes, so the response would be stored without them.
         let has_dropped_guard = self.monitor.activity().has_dropped_guard;
         if has_dropped_guard {
             self.process.note_dropped_guard();
         }
+
         let commit = self.transaction.commit(response, retention);
-        self.process.write_if(Write::Response, commit, |committed| !matches!(committed, Ok(Committed::Untouched))).await
+        let has_written = |result: &Result<Committed, StoreError>| !matches!(result, Ok(Committed::Untouched));
+        self.process.observe_possible_write(Write::Response, commit, has_written).await
     }
 
     async fn rollback(&mut self) {
