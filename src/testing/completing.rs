@@ -1,4 +1,8 @@
-//! Conformance cases for completing and releasing records, and for cancel safety.
+//! Conformance cases for completing and releasing [records](../../ARCHITECTURE.md#glossary), and for cancel safety.
+//!
+//! A run ends by storing its response (`complete`) or by freeing its key (`release`), and the layer may drop any call
+//! on the way. Each public function is a case that [`store_tests!`](crate::store_tests) runs. A name in quotes, such as
+//! "Cancel safe", is a clause of the [`Store`] contract.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -8,101 +12,139 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode};
 
-use super::support::*;
+use super::support::{
+    assert_acquired_as_attempt,
+    concurrency::{BURSTS, burst, poll_at_most},
+    expect_existing,
+    holder::Holder,
+    is_abandoned, is_in_flight, response,
+    timing::{Deadline, LONG_LEASE, RETENTION, SHORT_LEASE},
+};
 use crate::{
     response::StoredResponse,
     store::{Claimed, Fenced, Lease, State, Store},
 };
 
+/// The cases about cancel safety drop a call after 0, 1, 2, … polls, and so at each of its `await`s. They stop once the
+/// call finishes before it is dropped, or else at this limit.
+const POLL_LIMIT: usize = 40;
+
 /// `complete`: stores every byte of the response, whatever it contains, up to at least 1 MiB.
 pub async fn a_stored_response_is_byte_identical(store: &dyn Store) {
-    let every_byte: Bytes = (0..=255).collect();
+    for response in awkward_responses() {
+        let holder = Holder::completed(store, &response, RETENTION).await;
+
+        let record = holder.read_record().await;
+        assert_eq!((record.token, record.attempt), (holder.token(), 1));
+        let State::Completed(stored) = record.state else {
+            panic!("not completed: {record:?}");
+        };
+        assert!(stored.as_encoded() == response.as_encoded(), "{response:?} was stored, {stored:?} came back");
+    }
+}
+
+/// Returns responses that change if a store treats them as text or as JSON, or truncates them.
+fn awkward_responses() -> [StoredResponse; 5] {
+    const MIB: usize = 1024 * 1024;
+    let every_byte: Bytes = (0..=u8::MAX).collect();
+
     let mut with_headers = Response::builder().status(StatusCode::CREATED).body(every_byte.clone()).expect("valid");
     let headers = with_headers.headers_mut();
     for value in ["1", "2", "", "2"] {
         headers.append("x-repeated", HeaderValue::from_static(value));
     }
-    let high: Vec<u8> = (0x80..=0xFF).collect();
-    headers.append("x-high", HeaderValue::from_bytes(&high).expect("bytes above 0x7F are valid in a header value"));
-    let json = Bytes::from_static(b"{ \"a\" : 1.0,\"a\":1.00 ,\n\"b\":\"\\u0000\" }");
-    let large: Bytes = every_byte.iter().cycle().take(1 << 20).copied().collect();
-    let responses = [
+    let non_ascii: Vec<u8> = (0x80..=0xFF).collect();
+    let non_ascii = HeaderValue::from_bytes(&non_ascii).expect("bytes above 0x7F are valid in a header value");
+    headers.append("x-high", non_ascii);
+
+    let unnormalized_json = Bytes::from_static(b"{ \"a\" : 1.0,\"a\":1.00 ,\n\"b\":\"\\u0000\" }");
+    let large: Bytes = every_byte.iter().cycle().take(MIB).copied().collect();
+
+    [
         StoredResponse::of(&with_headers),
         response(Bytes::new()),
-        response(json),
+        response(unnormalized_json),
         response(large),
         StoredResponse::not_replayable(StatusCode::ACCEPTED),
-    ];
-    for response in responses {
-        let holder = held(store, LONG).await;
-        assert_eq!(holder.complete(&response, RETENTION).await, Fenced::Applied);
-        let record = holder.record().await;
-        assert_eq!((record.token, record.attempt), (holder.claim.token, 1));
-        let State::Completed(stored) = record.state else { panic!("not completed: {record:?}") };
-        assert!(stored.as_encoded() == response.as_encoded(), "{response:?} was stored, {stored:?} came back");
-    }
+    ]
 }
 
 /// `claim`: a completed record is returned with its response, and does not change.
 pub async fn a_completed_record_is_reported_to_a_claim(store: &dyn Store) {
-    let holder = held(store, LONG).await;
-    assert_eq!(holder.complete(&response("done"), RETENTION).await, Fenced::Applied);
-    let claim = &holder.claim;
-    let record = existing(holder.rival(LONG).claim().await);
-    assert_eq!((record.token, record.fingerprint, record.attempt), (claim.token, claim.fingerprint, 1));
-    assert_eq!(record.state, State::Completed(response("done")));
-    assert_eq!(holder.record().await, record);
+    let holder = Holder::completed(store, &response("done"), RETENTION).await;
+
+    let reported = expect_existing(holder.rival(LONG_LEASE).claim().await);
+    holder.assert_owns_as_attempt(&reported, 1);
+    assert_eq!(reported.state, State::Completed(response("done")));
+    assert_eq!(holder.read_record().await, reported);
 }
 
 /// `complete`: if the record is already completed with this token, nothing changes and the result is `Applied` too.
 pub async fn a_repeated_completion_is_applied_and_changes_nothing(store: &dyn Store) {
-    let holder = held(store, LONG).await;
-    assert_eq!(holder.complete(&response("first"), RETENTION).await, Fenced::Applied);
-    let before = holder.record().await;
-    for repeated in ["first", "second", ""] {
-        assert_eq!(holder.complete(&response(repeated), RETENTION).await, Fenced::Applied);
-        assert_eq!(holder.record().await, before, "a repeated completion changed the record");
+    let holder = Holder::completed(store, &response("first"), RETENTION).await;
+    let before = holder.read_record().await;
+
+    for body in ["first", "second", ""] {
+        assert_eq!(holder.complete(&response(body), RETENTION).await, Fenced::Applied);
+        assert_eq!(holder.read_record().await, before, "a repeated completion changed the record");
     }
 }
 
 /// `complete`: succeeds for an abandoned record, although its lease has ended.
 pub async fn the_holder_of_an_abandoned_record_may_complete_it(store: &dyn Store) {
-    let holder = abandoned(store).await;
+    let holder = Holder::abandoned(store).await;
+
     assert_eq!(holder.complete(&response("late"), RETENTION).await, Fenced::Applied);
-    assert_eq!(holder.record().await.state, State::Completed(response("late")));
+    assert_eq!(holder.read_record().await.state, State::Completed(response("late")));
 }
 
 /// `complete`, after a takeover: the response is that of the new owner, and the attempt number stays.
 pub async fn a_taken_over_record_is_completed_by_its_new_owner(store: &dyn Store) {
-    let new = abandoned(store).await.successor(LONG);
-    acquired(new.claim().await, 2);
+    let old = Holder::abandoned(store).await;
+    let new = old.successor(LONG_LEASE);
+    assert_acquired_as_attempt(new.claim().await, 2);
+
     assert_eq!(new.complete(&response("second attempt"), RETENTION).await, Fenced::Applied);
-    let claim = &new.claim;
-    let record = new.record().await;
-    assert_eq!((record.token, record.fingerprint, record.attempt), (claim.token, claim.fingerprint, 2));
+
+    let record = new.read_record().await;
+    new.assert_owns_as_attempt(&record, 2);
     assert_eq!(record.state, State::Completed(response("second attempt")));
 }
 
 /// `complete`: does not create an absent record.
 pub async fn completing_an_absent_record_is_lost(store: &dyn Store) {
-    let nobody = Holder::new(store, LONG);
-    assert_eq!(nobody.complete(&response("nobody's"), RETENTION).await, Fenced::Lost);
-    assert_eq!(nobody.lookup().await, None);
+    let holder = Holder::new(store, LONG_LEASE);
+
+    assert_eq!(holder.complete(&response("nobody's"), RETENTION).await, Fenced::Lost);
+    assert_eq!(holder.lookup().await, None);
 }
 
 /// "Atomic": if completions and releases with one token race, either the response is stored or the key is released.
 pub async fn a_completion_and_a_release_never_both_apply(store: &dyn Store) {
-    for _ in 0..5 {
-        let holder = held(store, LONG).await;
-        let turn = AtomicUsize::new(0);
-        let outcomes = at_once(2, || async {
-            let completes = turn.fetch_add(1, Ordering::Relaxed).is_multiple_of(2);
-            let kept = response("kept");
-            (completes, if completes { holder.complete(&kept, RETENTION).await } else { holder.release().await })
+    const CALLS_PER_THREAD: usize = 2;
+
+    #[derive(PartialEq)]
+    enum Outcome {
+        Complete(Fenced),
+        Release(Fenced),
+    }
+
+    let kept = response("kept");
+    for _ in 0..BURSTS {
+        let holder = Holder::claim_new(store, LONG_LEASE).await;
+        let calls_started = AtomicUsize::new(0);
+        let outcomes = burst(CALLS_PER_THREAD, || async {
+            let call_index = calls_started.fetch_add(1, Ordering::Relaxed);
+            if call_index.is_multiple_of(2) {
+                Outcome::Complete(holder.complete(&kept, RETENTION).await)
+            } else {
+                Outcome::Release(holder.release().await)
+            }
         })
         .await;
-        let completed = outcomes.contains(&(true, Fenced::Applied));
-        let released = outcomes.contains(&(false, Fenced::Applied));
+
+        let completed = outcomes.contains(&Outcome::Complete(Fenced::Applied));
+        let released = outcomes.contains(&Outcome::Release(Fenced::Applied));
         assert!(
             completed != released,
             "\"Atomic\": exactly one of `complete` ({completed}) and `release` ({released}) must apply"
@@ -113,66 +155,73 @@ pub async fn a_completion_and_a_release_never_both_apply(store: &dyn Store) {
 
 /// `release`: removes the record, so the next claim creates it anew.
 pub async fn a_released_key_is_claimed_as_new(store: &dyn Store) {
-    let holder = held(store, LONG).await;
+    let holder = Holder::claim_new(store, LONG_LEASE).await;
+
     assert_eq!(holder.release().await, Fenced::Applied);
     assert_eq!(holder.lookup().await, None);
-    acquired(holder.rival(LONG).claim().await, 1);
+    assert_acquired_as_attempt(holder.rival(LONG_LEASE).claim().await, 1);
 }
 
 /// `release`: an abandoned record can be released too, whatever its attempt number.
 pub async fn the_holder_of_an_abandoned_record_may_release_it(store: &dyn Store) {
-    let new = abandoned(store).await.successor(SHORT);
-    acquired(new.claim().await, 2);
-    new.until_abandoned().await;
+    let old = Holder::abandoned(store).await;
+    let new = old.successor(SHORT_LEASE);
+    assert_acquired_as_attempt(new.claim().await, 2);
+    new.wait_until_abandoned().await;
+
     assert_eq!(new.release().await, Fenced::Applied);
-    acquired(new.rival(LONG).claim().await, 1);
+    assert_acquired_as_attempt(new.rival(LONG_LEASE).claim().await, 1);
 }
 
 /// `release`: a completed record is never released.
 pub async fn a_completed_record_cannot_be_released(store: &dyn Store) {
-    let holder = held(store, LONG).await;
-    assert_eq!(holder.complete(&response("kept"), RETENTION).await, Fenced::Applied);
-    let before = holder.record().await;
+    let holder = Holder::completed(store, &response("kept"), RETENTION).await;
+    let before = holder.read_record().await;
+
     assert_eq!(holder.release().await, Fenced::Lost);
-    assert_eq!(holder.record().await, before);
+    assert_eq!(holder.read_record().await, before);
 }
 
 /// `release`: returns `Lost` for an absent record, and for one that was already released.
 pub async fn releasing_an_absent_record_is_lost(store: &dyn Store) {
-    assert_eq!(Holder::new(store, LONG).release().await, Fenced::Lost);
-    let holder = held(store, LONG).await;
+    let never_claimed = Holder::new(store, LONG_LEASE);
+    assert_eq!(never_claimed.release().await, Fenced::Lost);
+
+    let holder = Holder::claim_new(store, LONG_LEASE).await;
     assert_eq!(holder.release().await, Fenced::Applied);
     assert_eq!(holder.release().await, Fenced::Lost);
 }
 
 /// "Fenced": a released token cannot change the record of the next claim.
 pub async fn a_released_token_cannot_touch_the_next_record(store: &dyn Store) {
-    let old = held(store, LONG).await;
+    let old = Holder::claim_new(store, LONG_LEASE).await;
     assert_eq!(old.release().await, Fenced::Applied);
-    let new = old.rival(LONG);
-    acquired(new.claim().await, 1);
+    let new = old.rival(LONG_LEASE);
+    assert_acquired_as_attempt(new.claim().await, 1);
+
     assert_eq!(old.complete(&response("too late"), RETENTION).await, Fenced::Lost);
     assert_eq!(old.release().await, Fenced::Lost);
-    assert_eq!(new.record().await.token, new.claim.token);
+    assert_eq!(new.read_record().await.token, new.token());
 }
-
-/// A call that is still not ready after this many polls is dropped for the last time.
-const MOST_POLLS: usize = 40;
 
 /// "Cancel safe": a dropped claim blocks its key for its lease at most, and the store stays usable.
 pub async fn a_dropped_claim_blocks_its_key_for_its_lease_at_most(store: &dyn Store) {
-    for polls in 0..MOST_POLLS {
-        let holder = Holder::new(store, Lease { term: Duration::from_millis(100), ..LONG });
-        let finished = dropped_after(polls, holder.claim()).await;
-        // The dropped claim has taken full effect or none, so the next claim is the first one or takes over. A dropped
-        // call may reach the server after the lookup.
-        holder.until("absent or abandoned", |record| record.is_none() || is_abandoned(record)).await;
-        let next = holder.successor(LONG);
-        let waiting = Waiting::start();
+    let lease = Lease { term: Duration::from_millis(100), ..LONG_LEASE };
+    for polls in 0..POLL_LIMIT {
+        let holder = Holder::new(store, lease);
+        let has_finished = poll_at_most(polls, holder.claim()).await.is_some();
+
+        // The dropped claim has taken full effect or none, so the next claim either takes over or is the first one.
+        holder.wait_until("absent or abandoned", |record| record.is_none() || is_abandoned(record)).await;
+
+        // The dropped claim may reach the server only after that lookup, so the next claim may still meet its lease.
+        let next = holder.successor(LONG_LEASE);
+        let deadline = Deadline::start();
         while let Claimed::Existing(_) = next.claim().await {
-            waiting.for_what("free").await;
+            deadline.sleep_or_fail("free").await;
         }
-        if finished.is_some() {
+
+        if has_finished {
             return;
         }
     }
@@ -180,19 +229,23 @@ pub async fn a_dropped_claim_blocks_its_key_for_its_lease_at_most(store: &dyn St
 
 /// "Cancel safe": a dropped completion has taken full effect or none, and can be repeated.
 pub async fn a_dropped_completion_can_be_repeated(store: &dyn Store) {
-    let stored = response("x".repeat(100_000));
-    for polls in 0..MOST_POLLS {
-        let holder = held(store, LONG).await;
-        let finished = dropped_after(polls, holder.complete(&stored, RETENTION)).await;
-        let record = holder.record().await;
-        assert_eq!(record.token, holder.claim.token);
+    let large = response("x".repeat(100_000));
+    let completed = State::Completed(large.clone());
+    for polls in 0..POLL_LIMIT {
+        let holder = Holder::claim_new(store, LONG_LEASE).await;
+        let has_finished = poll_at_most(polls, holder.complete(&large, RETENTION)).await.is_some();
+
+        let record = holder.read_record().await;
+        assert_eq!(record.token, holder.token());
         assert!(
-            is_in_flight(Some(&record)) || record.state == State::Completed(stored.clone()),
+            is_in_flight(Some(&record)) || record.state == completed,
             "a dropped completion was partially applied: {record:?}"
         );
-        assert_eq!(holder.complete(&stored, RETENTION).await, Fenced::Applied);
-        assert_eq!(holder.record().await.state, State::Completed(stored.clone()));
-        if finished.is_some() {
+
+        assert_eq!(holder.complete(&large, RETENTION).await, Fenced::Applied);
+        assert_eq!(holder.read_record().await.state, completed);
+
+        if has_finished {
             return;
         }
     }
@@ -200,20 +253,24 @@ pub async fn a_dropped_completion_can_be_repeated(store: &dyn Store) {
 
 /// "Cancel safe": the store stays usable after renewals, releases, lookups and purges are dropped.
 pub async fn a_store_stays_usable_when_its_calls_are_dropped(store: &dyn Store) {
-    for polls in 0..MOST_POLLS {
-        let kept = held(store, LONG).await;
-        let freed = held(store, LONG).await;
-        let finished = [
-            dropped_after(polls, kept.renew(LONG)).await.is_some(),
-            dropped_after(polls, freed.release()).await.is_some(),
-            dropped_after(polls, kept.lookup()).await.is_some(),
-            dropped_after(polls, store.purge(10)).await.is_some(),
-        ];
-        assert_eq!(kept.renew(LONG).await, Fenced::Applied);
-        assert_eq!(kept.record().await.token, kept.claim.token);
-        let _either = freed.release().await;
-        assert_eq!(freed.lookup().await, None);
-        if finished == [true; 4] {
+    for polls in 0..POLL_LIMIT {
+        let kept = Holder::claim_new(store, LONG_LEASE).await;
+        let released = Holder::claim_new(store, LONG_LEASE).await;
+
+        let renewal = poll_at_most(polls, kept.renew(LONG_LEASE)).await;
+        let release = poll_at_most(polls, released.release()).await;
+        let lookup = poll_at_most(polls, kept.lookup()).await;
+        let purge = poll_at_most(polls, store.purge(10)).await;
+        let have_all_finished = renewal.is_some() && release.is_some() && lookup.is_some() && purge.is_some();
+
+        assert_eq!(kept.renew(LONG_LEASE).await, Fenced::Applied);
+        assert_eq!(kept.read_record().await.token, kept.token());
+
+        // The dropped release may or may not have taken effect, so this one can be `Applied` or `Lost`.
+        let _ = released.release().await;
+        assert_eq!(released.lookup().await, None);
+
+        if have_all_finished {
             return;
         }
     }
