@@ -25,8 +25,10 @@ use crate::{
     store::{Claimed, Fenced, Lease, State, Store},
 };
 
-/// The cases about cancel safety drop a call after 0, 1, 2, … polls, and so at each of its `await`s. They stop once the
-/// call finishes before it is dropped, or else at this limit.
+/// The limit on the polls of a call that a case about cancel safety drops.
+///
+/// Those cases drop a call after 0, 1, 2, … polls, to cancel it at each `await` that yields. They stop early once the
+/// call finishes before it is dropped.
 const POLL_LIMIT: usize = 40;
 
 /// `complete`: stores every byte of the response, whatever it contains, up to at least 1 MiB.

@@ -83,8 +83,8 @@ pub enum Operation {
     Claim,
     /// [`Store::renew`].
     Renew,
-    /// [`Store::complete`], [`Store::erase`], and the [commit](StoreTransaction::commit) of a transaction that the
-    /// handler has used.
+    /// [`Store::complete`], [`Store::erase`], [`Store::amend`], and the [commit](StoreTransaction::commit) of a
+    /// transaction that the handler has used.
     Complete,
     /// [`Store::release`] and [`Store::forget`].
     Release,

@@ -169,7 +169,7 @@ pub async fn a_new_token_that_waits_delays_no_other_record(application: &dyn App
     let head_start = HeadStart::for_store_calls(application).await;
 
     // With a single writer, no transaction stays open, and both calls below simply have to succeed.
-    let transaction = open_transaction_beside(application, &old, &bystander, head_start).await;
+    let transaction = open_nonblocking_transaction(application, &old, &bystander, head_start).await;
 
     // Give `replace_token` the time to reach the store, where it waits for the transaction.
     let mut replacement = pin!(maybe_done(new.replace_token()));
@@ -188,10 +188,10 @@ pub async fn a_new_token_that_waits_delays_no_other_record(application: &dyn App
     assert_eq!(replacement.take_output(), Some(Fenced::Applied), "`replace_token` after the rollback");
 }
 
-/// Opens a transaction that has inserted a receipt for `holder`, and that lets `bystander` renew another record.
+/// Opens a transaction that inserts a receipt for `holder`, and returns it if `bystander` can still renew its lease.
 ///
 /// Returns `None` if the transaction itself delays that renewal, which means that the database has a single writer.
-async fn open_transaction_beside(
+async fn open_nonblocking_transaction(
     application: &dyn Application,
     holder: &Holder<'_>,
     bystander: &Holder<'_>,
@@ -233,8 +233,8 @@ async fn assert_handed_over(application: &dyn Application, old: &Holder<'_>, new
 
 /// Gives the record to `new` during a transaction of `old`, and checks that `new` then knows the transaction's outcome.
 ///
-/// The first read after `change_token` has to show the transaction's receipt if, and only if, that ever commits. If
-/// the receipt committed after the read, the new owner would repeat its work.
+/// The first read after `change_token` has to show the receipt if, and only if, the transaction ever commits. If the
+/// receipt committed after the read, the new owner would repeat its work.
 async fn assert_new_owner_sees_outcome(
     application: &dyn Application,
     old: &Holder<'_>,

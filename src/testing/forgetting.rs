@@ -140,7 +140,8 @@ pub async fn amending_replaces_the_response_and_the_token(store: &dyn Store) {
     // From now on, no write with the old token applies.
     assert_eq!(amend(&holder, old_token, Token::random(), Duration::MAX).await, Fenced::Lost);
     assert_unchanged(&expected, &expect_existing(holder.rival(LONG_LEASE).claim().await));
-    let repeated = holder.complete(&erased_response(), RETENTION).await;
+    let other_response = StoredResponse::not_replayable(StatusCode::OK);
+    let repeated = holder.complete(&other_response, RETENTION).await;
     assert_eq!(repeated, Fenced::Lost, "a repeated completion has the old token");
     assert_cannot_erase_or_forget(&holder, old_token).await;
 

@@ -1,8 +1,8 @@
 //! Conformance cases for listing and counting [records](../../ARCHITECTURE.md#glossary) with [`Inspect`].
 //!
 //! The recovery scan and an operator's commands find records through these listings. The store may also hold the
-//! records of other cases or of an application, so each case looks only at scopes of its own. Each public function is a
-//! case that [`inspect_tests!`](crate::inspect_tests) runs.
+//! records of other cases or of an application, so a case checks only the records in its own scopes. Each public
+//! function is a case that [`inspect_tests!`](crate::inspect_tests) runs.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -83,8 +83,9 @@ pub async fn a_list_tells_what_became_of_each_record(store: &dyn Inspect) {
     let start = Instant::now();
     create_record_in_each_state(store, &scope).await;
 
-    // With pages of two, the listing needs more than one page. The expired record must not appear.
-    let summaries = list_all(store, &in_scope(&scope), 2).await;
+    // The expired record must not appear.
+    let small_page_size = 2;
+    let summaries = list_all(store, &in_scope(&scope), small_page_size).await;
     let by_key: BTreeMap<_, _> = summaries.iter().map(|summary| (summary.key.as_str(), summary)).collect();
     assert_eq!(by_key.keys().copied().collect::<Vec<_>>(), ["abandoned", "completed", "in flight"]);
 
@@ -175,9 +176,10 @@ pub async fn a_list_of_one_scope_has_its_records_and_no_others(store: &dyn Inspe
         }
     }
 
+    // A scope has more records than the page size, so the filter is also checked together with a cursor.
+    let small_page_size = 3;
     for scope in &scopes {
-        // With pages of three, the scope's four records need a cursor.
-        let found = list_all(store, &in_scope(scope), 3).await;
+        let found = list_all(store, &in_scope(scope), small_page_size).await;
 
         let mut keys = keys_of(&found);
         keys.sort_unstable();

@@ -39,8 +39,8 @@ struct History {
     dies_after: Option<Moment>,
     /// The crash, once it has happened.
     death: Option<Death>,
-    /// A number of confirmed writes after which a crash is already reported as harmful. If this process dies after as
-    /// many writes, a retry could show nothing new.
+    /// The [`Death::writes`] of an earlier trial's crash for which the report already has a finding. If this process
+    /// dies after the same number of writes, the report would ignore the outcome, so the client need not retry.
     reported: Option<usize>,
     /// The writes that the store has confirmed, in order.
     writes: Vec<Write>,
@@ -58,7 +58,7 @@ struct History {
     has_deployed: bool,
 }
 
-/// A point in a trial, which can be found again in the next trial. Moments are ordered by their fields, from the top.
+/// A point in a trial, which can be found again in the next trial. The derived `Ord` is the order in time.
 ///
 /// With real I/O, the number of polls varies between trials. Polls are therefore counted only from the last write
 /// boundary, so that no trial skips a crash before or after a write.
@@ -120,12 +120,13 @@ impl Process {
         versions: &Versions<impl Fn() -> F + ?Sized>,
     ) -> Result<(), Harm> {
         for earlier_tries in 0..MAX_TRIES {
-            let mut send = &versions.first;
             let has_crashed = self.death().is_some();
-            if has_crashed && let Some(next_version) = &versions.next {
+            let send = if has_crashed && let Some(next_version) = &versions.next {
                 self.history().has_deployed = true;
-                send = next_version;
-            }
+                next_version
+            } else {
+                &versions.first
+            };
 
             let is_accepted = self.run_try(earlier_tries, send);
 

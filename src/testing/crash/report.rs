@@ -93,7 +93,7 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A count of crashes would mislead if the trial fails even without one.
+        // If the baseline fails, no crash is tried, so there are none to count.
         let fails_without_crash = self.has_finding_at(None);
         if !fails_without_crash {
             writeln!(f, "{} of {} crashes do harm\n", self.findings.len(), self.crashes)?;

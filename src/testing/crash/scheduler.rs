@@ -1,7 +1,7 @@
 //! A runtime that can be stopped after any poll of any of its tasks.
 //!
 //! [`Process`](super::Process) runs each try on a new [`Scheduler`]. The scheduler calls a *checkpoint* function
-//! between polls, and simulates a crash by dropping the runtime if that function breaks.
+//! between polls. If that function returns [`ControlFlow::Break`], it simulates a crash by dropping the runtime.
 //!
 //! Tokio has no stable hook for the poll of a task. But with an event interval of 1, it polls the future of `block_on`
 //! between any two tasks, if that future keeps waking itself. That future is the *driver*, [`Scheduler::drive`]. It
@@ -80,7 +80,7 @@ impl Scheduler {
             .enable_all()
             // Return to the driver after each task.
             .event_interval(1)
-            // A task that another thread has woken goes before the marker of `poll_ready_tasks`.
+            // Run a task that another thread has woken before the marker task of `poll_ready_tasks`.
             .global_queue_interval(1)
             .on_thread_unpark(on_unpark)
             .build()
@@ -89,7 +89,8 @@ impl Scheduler {
 
     /// Polls `main`, the local tasks and the spawned tasks in rounds, and puts the result of `main` into `output`.
     ///
-    /// Continues until `main` has finished and all tasks are idle, or until `checkpoint` breaks.
+    /// Returns early if `checkpoint` breaks. Otherwise, it returns after `main` has finished, once all tasks are idle
+    /// or have had [`MAX_ROUNDS_AFTER_MAIN`] more rounds.
     async fn drive<T>(
         &self,
         main: impl Future<Output = T>,

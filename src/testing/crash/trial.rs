@@ -1,7 +1,7 @@
-//! What users give to a crash test: a function that sends the request, and a check of its side effects.
+//! What users give to a crash test: a function `send` that sends the request, and a check of its side effects.
 //!
 //! A trial boxes both, so that the rest of the test does not depend on their types. [`Process`](super::Process) calls
-//! the first for each try of the client. The check runs afterwards, and its panic becomes a [`Harm`] for the report.
+//! `send` for each try of the client. The check runs afterwards, and its panic becomes a [`Harm`] for the report.
 
 use std::{
     any::Any,

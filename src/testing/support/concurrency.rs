@@ -11,7 +11,7 @@ use tokio::{
     task::block_in_place,
 };
 
-/// How often a case repeats a burst of calls. A single burst can miss a race.
+/// How often a case repeats a [`burst`] of calls. A single burst can miss a race.
 pub(crate) const BURSTS: usize = 5;
 
 /// How many threads make the calls of a burst.

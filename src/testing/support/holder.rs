@@ -31,7 +31,7 @@ pub(crate) const RACE_ROUNDS: usize = 30;
 pub(crate) struct Holder<'a> {
     pub(crate) store: &'a dyn Store,
     pub(crate) id: RecordId,
-    /// What [`Holder::claim`] sends: the token, a fingerprint and a lease.
+    /// What [`Holder::claim()`] sends: the token, a fingerprint and a lease.
     pub(crate) claim: Claim,
 }
 
@@ -139,7 +139,9 @@ impl Holder<'_> {
         self.wait_until("absent, although it has expired", |record| record.is_none()).await;
     }
 
-    /// Looks up the record until it meets `condition`. If that takes too long, the panic calls the condition `wanted`.
+    /// Looks up the record until it meets `condition`, and panics if that takes too long.
+    ///
+    /// `wanted` describes the condition in the panic's message.
     pub(crate) async fn wait_until(&self, wanted: &str, condition: impl Fn(Option<&Record>) -> bool) {
         let deadline = Deadline::start();
         loop {
@@ -169,7 +171,7 @@ impl Holder<'_> {
         self.clean_up().await;
     }
 
-    /// Sends this holder's claim concurrently with `other`, a call of the store's method `method`.
+    /// Sends this holder's claim concurrently with the store call `other`, which a failure cites as `method`.
     ///
     /// Either call may win or fail. But if the claim is acquired, `other` must leave the new record alone, which a
     /// store that reads first and writes later does not. Each `round` below [`RACE_ROUNDS`] varies the order or the

@@ -111,7 +111,9 @@ impl Holder<'_> {
         holder
     }
 
-    /// Replaces the token that this holder's claim names with the holder's own token.
+    /// Gives the record this holder's token, in place of the old token that [`Holder::with_new_token`] has named.
+    ///
+    /// The call is repeated while the store is unavailable.
     pub(crate) async fn replace_token(&self) -> Fenced {
         retry_while_unavailable(|| self.store.replace_token(&self.id, &self.claim)).await
     }

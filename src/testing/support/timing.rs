@@ -1,7 +1,8 @@
 //! The [leases](../../../ARCHITECTURE.md#glossary) that the conformance cases use, and how a case waits for a store.
 //!
-//! Leases and expiry follow the store's clock, which a case cannot advance, and any call may be slow. So a case uses
-//! durations that are either far longer than the case or almost zero, and repeats a call until it sees what it expects.
+//! Leases and expiry follow the store's clock, which a case cannot advance, and any call may be slow. So most cases use
+//! durations that are either far longer than the case or almost zero, and repeat a call until it shows what they
+//! expect. A case that has to reach a record shortly before it expires uses [`growing_lifetimes`].
 
 use std::time::Duration;
 
