@@ -16,7 +16,7 @@ use crate::{
     observe,
     reject::Rejection,
     response::REPLAYED,
-    run::{PendingClaim, Reply},
+    run::{AttemptNumber, PendingClaim, Reply},
 };
 
 /// Creates the response for a reply of the engine. `request` has the request's headers, unless a handler has taken
@@ -42,7 +42,7 @@ pub(crate) fn reply_with(
             Response::from_parts(head, OwnBody::buffered(data, trailers.map(Box::new)))
         }
         Reply::Refused(rejection, cause) => {
-            let is_duplicate = rejection == Rejection::InFlight && pending_claim.attempt == 0;
+            let is_duplicate = rejection == Rejection::InFlight && pending_claim.attempt == AttemptNumber::Unassigned;
             if is_duplicate && !pending_claim.is_temporary {
                 shared.warnings.of_in_flight(&shared.engine.policy, &pending_claim.id);
             }

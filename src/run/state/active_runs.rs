@@ -255,7 +255,7 @@ mod tests {
         fingerprint::Fingerprint,
         key::{IdempotencyKey, Scope},
         run::{
-            rules::final_write::WorkReport,
+            rules::{attempt_number::AttemptNumber, final_write::WorkReport},
             state::{context::LeaseState, facts::Noticed},
         },
         store::Claim,
@@ -265,7 +265,7 @@ mod tests {
         let engine = Arc::clone(&crate::options::engine(Arc::new(crate::MemoryStore::new()), None).engine);
         let id = RecordId::new(Scope::new(""), IdempotencyKey::new("k").unwrap());
         let claim = Claim::new(Token::random(), Fingerprint::from_bytes([0; 32]), engine.lease);
-        Arc::new(RunContext::new(&engine, id, claim, 1, Some(Instant::now())))
+        Arc::new(RunContext::new(&engine, id, claim, AttemptNumber::from_store(1), Some(Instant::now())))
     }
 
     #[tokio::test]
