@@ -3,7 +3,7 @@
 use crate::{
     reject::Rejection,
     response::StoredResponse,
-    run::{FinalState, FinalWrite, Keeper, Nested, Reply, ResponseKind, Run, WorkReport},
+    run::{FinalWrite, Keeper, Nested, Reply, ResponseKind, Run, RunStatus, WorkReport},
 };
 
 /// Returns the key's stored result, if the reply shows that there is one.
@@ -44,12 +44,12 @@ pub(super) async fn restore(run: &mut Run, keeper: &Keeper, nested: Option<&Nest
 }
 
 /// Ends the run, and keeps a copy of its result.
-pub(super) async fn end_nested(run: &mut Run, report: WorkReport, keeper: &Keeper) -> Result<FinalState, Reply> {
+pub(super) async fn end_nested(run: &mut Run, report: WorkReport, keeper: &Keeper) -> Result<RunStatus, Reply> {
     let uncopied = keeper.keep_early(run, &report).await;
     let ended = run.end(report).await;
     let result = match &ended {
-        Ok(FinalState::Completed) => uncopied,
-        Ok(FinalState::Released | FinalState::Abandoned) => None,
+        Ok(RunStatus::Ended(FinalWrite::Complete(_))) => uncopied,
+        Ok(RunStatus::Ended(FinalWrite::Release | FinalWrite::Abandon) | RunStatus::Streaming) => None,
         Err(reply) => result_in(reply),
     };
     if let Some(result) = result {

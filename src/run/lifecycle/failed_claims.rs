@@ -63,9 +63,10 @@ impl RunContext {
         let may_block = !policy.retries.reruns();
         let longest = if may_block { policy.retention.max(policy.lease) } else { policy.lease };
         let pauses = if may_block { &PAUSES[..] } else { &PAUSES[..SHORT_PAUSES] };
-        let undo = || {
-            let final_write = if self.claim().replaces.is_some() { FinalWrite::Abandon } else { FinalWrite::Release };
-            self.retry(final_write, longest)
+        let undo = async || {
+            let mut final_write =
+                if self.claim().replaces.is_some() { FinalWrite::Abandon } else { FinalWrite::Release };
+            self.retry(&mut final_write, longest).await
         };
         if undo().await != Some(Fenced::Lost) {
             return;

@@ -22,7 +22,7 @@ pub(crate) struct WorkReport {
 }
 
 /// The write with which a claim ends.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum FinalWrite {
     /// The response is stored.
     Complete(StoredResponse),
