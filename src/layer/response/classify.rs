@@ -1,6 +1,15 @@
-//! Decides whether a response is stored, releases its key, or interrupts its run.
+//! Classifies a response: should it be stored, release its key, or count as an interruption?
 //!
-//! This applies to handlers and recoveries. The engine then decides how to update the record.
+//! The answer is an [`Outcome`]. It comes from the handler if the response carries one, or else from the layer's
+//! outcome function, or else from the default for the status, given the [`Progress`] of the work.
+//!
+//! Most responses are classified by their head, so the body of one that is not stored is never buffered. gRPC and
+//! Connect can report an error later, in the trailers or in the body. Each `classify_*` method looks at one of these
+//! parts. If none of them returns a [`WorkReport`], the caller asks to store the response with
+//! [`Rules::report_for_storing`].
+//!
+//! A report is only a request. The engine decides in `run::rules::final_write`, whose header follows a response from
+//! here to the store and the client.
 
 use http::{HeaderMap, StatusCode, header::RETRY_AFTER, response};
 
@@ -11,150 +20,227 @@ use crate::{
         protocols::grpc,
     },
     response::StoredResponse,
-    run::{FinalWrite, Progress, ResponseKind, Run, WorkReport},
+    run::{FinalWrite, Progress, ResponseKind, Run, SideEffects, Started, Steps, WorkReport},
 };
 
 impl Rules {
-    /// Returns the report for a response that is not stored, whatever its body is.
-    #[inline]
-    pub(crate) fn unstored_by_head(&self, head: &mut response::Parts, progress: Progress) -> Option<WorkReport> {
-        if self.awaits_code(head) { None } else { self.unstored(head, progress) }
+    /// Returns the HTTP status of a response or, in a layer for gRPC, the equivalent of its gRPC code.
+    pub(crate) fn status(&self, head: &response::Parts) -> StatusCode {
+        if self.protocol.reads_grpc_status { grpc::status(head, None) } else { head.status }
     }
 
-    /// Like `unstored_by_head`, for a Connect error whose code is in its body.
+    /// Returns whether the [`Progress`] is needed to classify a response or to warn about it. Finding out the progress
+    /// can cost a read from the store.
+    pub(crate) fn depends_on_progress(&self, head: &response::Parts) -> bool {
+        is_error(self.status(head)) && stated(head).is_none()
+    }
+
+    /// Marks a 415 as [`Outcome::NothingDone`], so that the client can correct its content type.
+    ///
+    /// Call this only if the request lacks the content type that the protocol requires. The corrected request has the
+    /// same fingerprint, so it would get a stored 415 as a replay.
+    pub(crate) fn allow_corrected_content_type(&self, head: &mut response::Parts, progress: Progress) {
+        if head.status != StatusCode::UNSUPPORTED_MEDIA_TYPE || progress.started != Started::Never {
+            return;
+        }
+        if self.resolve_outcome(head, Outcome::NothingDone) == Outcome::NothingDone {
+            head.extensions.insert(Outcome::NothingDone);
+        }
+    }
+
+    /// Returns a report if the head alone shows that the response must not be stored.
     #[inline]
-    pub(crate) fn unstored_by_code(
+    pub(crate) fn classify_head(&self, head: &mut response::Parts, progress: Progress) -> Option<WorkReport> {
+        if self.has_error_code_in_body(head) {
+            return None;
+        }
+        self.report_unless_stored(head, progress)
+    }
+
+    /// Returns a report if the body is a Connect error that must not be stored.
+    ///
+    /// The error's code is saved in `head`, so that later calls classify the response by that code.
+    #[inline]
+    pub(crate) fn classify_body(
         &self,
         head: &mut response::Parts,
         body: &[u8],
         progress: Progress,
     ) -> Option<WorkReport> {
-        self.awaits_code(head).then(|| grpc::note_code(head, body))?;
-        self.unstored(head, progress)
-    }
-
-    /// Releases the key after a 415 for a request that lacks the content type which the protocol requires. The
-    /// corrected request has the same fingerprint, and would otherwise get that 415 as a replay.
-    pub(crate) fn allow_corrected_type(&self, head: &mut response::Parts, progress: Progress) {
-        if head.status == StatusCode::UNSUPPORTED_MEDIA_TYPE
-            && !progress.in_any_run
-            && self.outcome_with(head, Outcome::NothingDone) == Outcome::NothingDone
-        {
-            head.extensions.insert(Outcome::NothingDone);
+        if !self.has_error_code_in_body(head) {
+            return None;
         }
+        grpc::note_code(head, body);
+        self.report_unless_stored(head, progress)
     }
 
-    fn awaits_code(&self, head: &response::Parts) -> bool {
-        self.protocol.reads_grpc_status && grpc::hides_code(head)
-    }
-
-    fn unstored(&self, head: &mut response::Parts, progress: Progress) -> Option<WorkReport> {
-        let final_write = self.outcome_of(head, progress).unstored()?;
-        Some(WorkReport::new(final_write, response_kind(head, None)))
-    }
-
-    /// Returns the HTTP status of a response, or the equivalent of its gRPC code.
-    pub(crate) fn status(&self, head: &response::Parts) -> StatusCode {
-        if self.protocol.reads_grpc_status { grpc::status(head, None) } else { head.status }
-    }
-
-    /// Returns whether the outcome of a response, or a warning about it, depends on which work its key has started.
-    pub(crate) fn depends_on_progress(&self, head: &response::Parts) -> bool {
-        let status = self.status(head);
-        status.as_u16() >= 400 && stated(head).is_none()
-    }
-
-    /// Returns whether the trailers of a response may change its outcome.
+    /// Returns whether the trailers have a gRPC error, which may change the response's outcome.
     pub(crate) fn depends_on_trailers(&self, trailers: Option<&HeaderMap>) -> bool {
         self.protocol.reads_grpc_status && trailers.is_some_and(grpc::is_error)
     }
 
-    /// Returns the report for a response that its trailers keep from being stored, or `None` if it is to be stored.
-    pub(crate) async fn unstored_by_trailers(
+    /// Returns a report if the trailers have a gRPC error that must not be stored.
+    pub(crate) async fn classify_trailers(
         &self,
         head: &response::Parts,
         trailers: Option<&HeaderMap>,
         run: &Run,
     ) -> Option<WorkReport> {
-        let fields = trailers.filter(|_| self.depends_on_trailers(trailers))?;
-        let mut whole = head.clone();
-        whole.headers.extend(fields.clone());
+        if !self.depends_on_trailers(trailers) {
+            return None;
+        }
+
+        // The outcome function only sees a head, so it gets the trailers as headers.
+        let mut merged_head = head.clone();
+        merged_head.headers.extend(trailers?.clone());
+
         let progress = run.progress().await;
-        // Only the handler knows what it did before it started to respond, so the default releases the key only if the
-        // run is known to have had no side effects.
-        let status = grpc::status(head, trailers);
-        let default = match self.default_outcome(status, progress) {
-            Outcome::NothingDone if progress.is_untouched => Outcome::NothingDone,
-            Outcome::NothingDone if is_correctable(status) => Outcome::Done,
-            Outcome::NothingDone => Outcome::Interrupted,
-            outcome => outcome,
-        };
-        let final_write = self.outcome_with(&mut whole, default).unstored()?;
+        let default = self.default_for_trailers(grpc::status(head, trailers), progress);
+        let final_write = self.resolve_outcome(&mut merged_head, default).write_unless_stored()?;
         Some(WorkReport::new(final_write, response_kind(head, trailers)))
     }
 
-    /// Returns the outcome of a response: the handler's explicit `Outcome`, else the outcome function's, else the
-    /// default.
-    fn outcome_of(&self, head: &mut response::Parts, progress: Progress) -> Outcome {
-        let status = self.status(head);
-        let default = match self.default_outcome(status, progress) {
-            Outcome::Done if self.is_resumable && is_resent(status, head) => Outcome::Interrupted,
-            outcome => outcome,
-        };
-        self.outcome_with(head, default)
+    /// Returns the report that asks the engine to store a response.
+    pub(crate) fn report_for_storing(
+        &self,
+        head: &response::Parts,
+        trailers: Option<&HeaderMap>,
+        mut stored: StoredResponse,
+    ) -> WorkReport {
+        if StatusOnly::is_in(&head.extensions) {
+            stored = StoredResponse::not_replayable(head.status);
+        }
+
+        // A handler may return an error halfway through its writes, so an error commits them only if the handler itself
+        // has added `Outcome::Done`. The layer's outcome function is not enough.
+        let kind = response_kind(head, trailers);
+        let commits = matches!(kind, ResponseKind::Success | ResponseKind::StatedError);
+        WorkReport { commits, ..WorkReport::new(FinalWrite::Complete(stored), kind) }
     }
 
-    fn outcome_with(&self, head: &mut response::Parts, default: Outcome) -> Outcome {
+    /// Returns whether the response may be a Connect error whose status does not reveal its code.
+    fn has_error_code_in_body(&self, head: &response::Parts) -> bool {
+        self.protocol.reads_grpc_status && grpc::hides_code(head)
+    }
+
+    /// Returns the report for a response, or `None` if the response is to be stored.
+    fn report_unless_stored(&self, head: &mut response::Parts, progress: Progress) -> Option<WorkReport> {
+        let default = self.default_for_head(head, progress);
+        let final_write = self.resolve_outcome(head, default).write_unless_stored()?;
+        Some(WorkReport::new(final_write, response_kind(head, None)))
+    }
+
+    /// Returns the outcome that the handler or the outcome function has chosen, or else `default`.
+    fn resolve_outcome(&self, head: &mut response::Parts, default: Outcome) -> Outcome {
         if let Some(outcome) = stated(head) {
             return outcome;
         }
-        let Some(function) = &self.outcome else { return default };
+        let Some(outcome_fn) = &self.outcome else { return default };
+
+        // The function may fall back on `Outcome::of`, which has to return this layer's default. An extension
+        // allocates, so it is only added if the status alone gives another answer.
         if default == Outcome::of_status(head.status) {
-            return (function.0)(head);
+            return (outcome_fn.0)(head);
         }
         head.extensions.insert(LayerDefault(default));
-        let outcome = (function.0)(head);
+        let outcome = (outcome_fn.0)(head);
         head.extensions.remove::<LayerDefault>();
         outcome
     }
 
-    fn default_outcome(&self, status: StatusCode, progress: Progress) -> Outcome {
-        let is_untouched = progress.is_untouched || progress.has_only_nested_error && !is_failure(status);
-        let is_untouched_error = is_untouched && status.as_u16() >= 400;
+    fn default_for_head(&self, head: &response::Parts, progress: Progress) -> Outcome {
+        let status = self.status(head);
+        let default = self.default_for_status(status, progress);
+
+        // The client will send this key again, and a stored error would keep that retry from resuming the work.
+        if default == Outcome::Done && self.is_resumable && invites_retry(status, head) {
+            return Outcome::Interrupted;
+        }
+        default
+    }
+
+    /// Returns the default outcome of a gRPC error that follows a successful head.
+    fn default_for_trailers(&self, status: StatusCode, progress: Progress) -> Outcome {
+        let default = self.default_for_status(status, progress);
+        if default != Outcome::NothingDone || progress.side_effects == SideEffects::RuledOut {
+            return default;
+        }
+
+        // The handler had begun to respond, so this error does not prove that it did nothing. Releasing the key could
+        // run the work twice.
+        if is_correctable(status) { Outcome::Done } else { Outcome::Interrupted }
+    }
+
+    fn default_for_status(&self, status: StatusCode, progress: Progress) -> Outcome {
+        if is_failure(status) {
+            self.default_for_server_failure(status, progress)
+        } else {
+            self.default_for_other_status(status, progress)
+        }
+    }
+
+    /// Returns the default outcome of a 408 or a 5xx.
+    fn default_for_server_failure(&self, status: StatusCode, progress: Progress) -> Outcome {
+        if progress.side_effects == SideEffects::RuledOut {
+            return Outcome::NothingDone;
+        }
+
+        // If a 500 were stored between a charge and its booking, every retry would get that 500, and nothing would ever
+        // book the charge.
+        let retry_can_finish_work = self.is_resumable
+            || progress.steps == Steps::Called
+            || (self.is_recommended && progress.started != Started::Never);
+        if retry_can_finish_work {
+            return Outcome::Interrupted;
+        }
+
+        // In this protocol, a 503 may come from a downstream call that has taken effect.
+        if self.protocol.distrusts_503 && status == StatusCode::SERVICE_UNAVAILABLE {
+            return Outcome::Interrupted;
+        }
+
         match Outcome::of_status(status) {
-            _ if is_untouched_error && (self.allows_corrections || is_failure(status)) => Outcome::NothingDone,
-            _ if self.is_resumable && is_failure(status) => Outcome::Interrupted,
-            _ if self.is_recommended && is_failure(status) && progress.in_any_run => Outcome::Interrupted,
-            // Storing the error would keep every retry from finishing the work.
-            _ if is_failure(status) && progress.follows_step => Outcome::Interrupted,
-            // Releasing the key would forget the steps.
-            Outcome::NothingDone if is_failure(status) && progress.has_steps => Outcome::Interrupted,
-            // Only the handler can know that it did nothing.
-            Outcome::Done if !self.protocol.final_statuses.contains(status) => Outcome::Interrupted,
-            _ if self.protocol.distrusts_503 && status == StatusCode::SERVICE_UNAVAILABLE => Outcome::Interrupted,
-            Outcome::Done if self.is_resumable => Outcome::Done,
-            // The request was not applied, and clients repeat it with the same key and a new token.
-            Outcome::Done if status == StatusCode::UNAUTHORIZED && !progress.in_this_run => Outcome::NothingDone,
-            Outcome::Done if self.allows_corrections && is_correctable(status) && !progress.in_this_run => {
-                Outcome::NothingDone
-            }
+            // Releasing the key would delete the record's step list.
+            Outcome::NothingDone if progress.steps == Steps::ListOnly => Outcome::Interrupted,
+            Outcome::Done if self.sender_retries_after(status) => Outcome::Interrupted,
             outcome => outcome,
         }
     }
 
-    /// Returns the report for a response that is to be stored. An error commits the handler's transaction only if the
-    /// handler itself has added `Outcome::Done`. The outcome function of the layer is not enough.
-    pub(crate) fn report(
-        &self,
-        head: &response::Parts,
-        trailers: Option<&HeaderMap>,
-        stored: StoredResponse,
-    ) -> WorkReport {
-        let response_kind = response_kind(head, trailers);
-        let stored =
-            if StatusOnly::is_in(&head.extensions) { StoredResponse::not_replayable(head.status) } else { stored };
-        let commits = matches!(response_kind, ResponseKind::Success | ResponseKind::StatedError);
-        WorkReport { commits, ..WorkReport::new(FinalWrite::Complete(stored), response_kind) }
+    /// Returns the default outcome of any status except 408 and 5xx.
+    fn default_for_other_status(&self, status: StatusCode, progress: Progress) -> Outcome {
+        // By responding with a 4xx, the handler treats a nested run's error as a business error.
+        let had_no_effect = matches!(progress.side_effects, SideEffects::RuledOut | SideEffects::OnlyNestedError);
+        if is_error(status) && had_no_effect && self.allows_corrections {
+            return Outcome::NothingDone;
+        }
+
+        let outcome = Outcome::of_status(status);
+        if outcome != Outcome::Done {
+            return outcome;
+        }
+        if self.sender_retries_after(status) {
+            return Outcome::Interrupted;
+        }
+
+        // What remains is to guess from the status whether the request was turned away before the handler acted.
+        // Resumable work needs no guess, and a started step or transaction disproves it.
+        if self.is_resumable || progress.started == Started::InThisRun {
+            return Outcome::Done;
+        }
+
+        // After a 401, clients send the same key again with a fresh access token.
+        let expects_new_token = status == StatusCode::UNAUTHORIZED;
+        let expects_correction = self.allows_corrections && is_correctable(status);
+        if expects_new_token || expects_correction { Outcome::NothingDone } else { Outcome::Done }
+    }
+
+    /// Returns whether the protocol's senders, such as webhook providers, retry after this status.
+    ///
+    /// Their retry has to reach the handler, so the response must not be stored. Nor may the key be released, because
+    /// only the handler can know that it did nothing.
+    fn sender_retries_after(&self, status: StatusCode) -> bool {
+        !self.protocol.final_statuses.contains(status)
     }
 }
 
@@ -162,22 +248,43 @@ impl Rules {
 pub(crate) fn response_kind(head: &response::Parts, trailers: Option<&HeaderMap>) -> ResponseKind {
     let status = grpc::status(head, trailers);
     if status.is_success() || status.is_redirection() {
-        ResponseKind::Success
-    } else if head.extensions.get() == Some(&Outcome::Done) {
-        ResponseKind::StatedError
-    } else if is_failure(status) || Outcome::of_status(status) != Outcome::Done || is_resent(status, head) {
+        return ResponseKind::Success;
+    }
+    if stated(head) == Some(Outcome::Done) {
+        return ResponseKind::StatedError;
+    }
+
+    let was_not_carried_out = Outcome::of_status(status) != Outcome::Done;
+    if is_failure(status) || was_not_carried_out || invites_retry(status, head) {
         ResponseKind::RetryableError
     } else {
         ResponseKind::FinalError
     }
 }
 
-/// Returns whether an error tells the client to send the same key again, with a new token or after a while.
-fn is_resent(status: StatusCode, head: &response::Parts) -> bool {
-    status == StatusCode::UNAUTHORIZED || status == StatusCode::CONFLICT && head.headers.contains_key(RETRY_AFTER)
+/// Returns whether a 4xx asks the client to send the same key again, with a new access token or after a while.
+fn invites_retry(status: StatusCode, head: &response::Parts) -> bool {
+    match status {
+        StatusCode::UNAUTHORIZED => true,
+        StatusCode::CONFLICT => head.headers.contains_key(RETRY_AFTER),
+        _ => false,
+    }
 }
 
-/// Returns whether a status is one with which extractors and authentication reject a request.
+/// Returns whether extractors or authentication use this status to turn a request away.
 fn is_correctable(status: StatusCode) -> bool {
-    matches!(status.as_u16(), 400 | 401 | 403 | 413 | 415 | 422)
+    matches!(
+        status,
+        StatusCode::BAD_REQUEST
+            | StatusCode::UNAUTHORIZED
+            | StatusCode::FORBIDDEN
+            | StatusCode::PAYLOAD_TOO_LARGE
+            | StatusCode::UNSUPPORTED_MEDIA_TYPE
+            | StatusCode::UNPROCESSABLE_ENTITY
+    )
+}
+
+/// Returns whether a status is an error, which includes the non-standard codes above 599.
+fn is_error(status: StatusCode) -> bool {
+    status >= StatusCode::BAD_REQUEST
 }

@@ -86,18 +86,38 @@ pub(in crate::run) struct RunFacts {
     pub(in crate::run) restriction: Restriction,
     /// Whether the transaction of the run may have writes that wait for a commit.
     pub(in crate::run) has_writes: bool,
-    /// Whether a step or a commit of any attempt may have had a side effect.
-    pub(in crate::run) is_half_done: bool,
-    /// Whether the record looks partially completed until the final write, so a recovery would resume the work if that
-    /// write were lost.
-    pub(in crate::run) looks_half_done: bool,
-    /// Whether the record lacks a decision or a business error of this attempt, so the next attempt may take another
-    /// path.
-    pub(in crate::run) has_unsaved: bool,
+    pub(in crate::run) history: StepHistory,
     /// Whether another run may have begun steps, and the store cannot tell.
     pub(in crate::run) may_miss_steps: bool,
     /// Whether an abandoned record would keep a retry from running.
     pub(in crate::run) needs_settling: bool,
+}
+
+/// What the steps and commits of all attempts amount to, and how much of that the record shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::run) enum StepHistory {
+    /// No step or commit can have had a side effect, and the record shows none.
+    Empty,
+    /// No call was sent, but the record may have the intent of one. Until the final write, the recovery scan would take
+    /// the work for partially completed.
+    IntentOnly,
+    /// A step or a commit may have had a side effect.
+    HalfDone,
+    /// A step or a commit may have had a side effect, and the record lacks a decision or a business error of this
+    /// attempt. The next attempt may therefore take another path.
+    HalfDoneWithUnsavedChoice,
+    /// Resumable work has not read the steps of its earlier attempts, so it has to assume that they had side effects.
+    Unread,
+}
+
+impl StepHistory {
+    /// Returns whether the work has to be treated as partially completed.
+    pub(in crate::run) fn is_half_done(self) -> bool {
+        match self {
+            Self::Empty | Self::IntentOnly => false,
+            Self::HalfDone | Self::HalfDoneWithUnsavedChoice | Self::Unread => true,
+        }
+    }
 }
 
 /// What the client of a run gets.
@@ -169,18 +189,22 @@ pub(in crate::run) fn judge(report: WorkReport, mut facts: RunFacts) -> (FinalWr
     }
     let response_kind = report.response_kind;
     let (final_write, gets) = match facts.mode {
-        Mode::Resumable if facts.is_half_done || facts.effects >= Effects::CommitInDoubt => half_done(report, facts),
+        Mode::Resumable if facts.history.is_half_done() || facts.effects >= Effects::CommitInDoubt => {
+            half_done(report, facts)
+        }
         Mode::Resumable => untouched(report, facts),
         Mode::Plain => plain::judge(report, facts),
     };
     // If the final write is lost, a recovery resumes the work, and may do what this response has declined to do.
     let may_be_contradicted = match facts.mode {
         // The recovery produces the same response if the record has everything that this response depends on.
-        Mode::Resumable => facts.has_unsaved || !facts.is_half_done,
+        Mode::Resumable => facts.history != StepHistory::HalfDone,
         Mode::Plain => response_kind != ResponseKind::Success,
     };
-    let needs_write =
-        gets == ClientGets::Own && response_kind.looks_final() && facts.looks_half_done && may_be_contradicted;
+    let needs_write = gets == ClientGets::Own
+        && response_kind.looks_final()
+        && !matches!(facts.history, StepHistory::Empty | StepHistory::Unread)
+        && may_be_contradicted;
     (final_write, if needs_write { ClientGets::OwnIfSaved } else { gets })
 }
 

@@ -46,7 +46,7 @@ impl StepWarning {
     pub(super) fn all_of(ending: &Ending<'_>, journal: &Journal) -> Vec<Self> {
         let facts = &ending.facts;
         // Without a side effect, a failed decision or commit is an ordinary error of the handler, and is not logged.
-        let is_untouched = facts.mode == Mode::Resumable && !facts.is_half_done && !facts.has_writes;
+        let is_untouched = facts.mode == Mode::Resumable && !facts.history.is_half_done() && !facts.has_writes;
         if is_untouched && !ending.has_failed_in_task {
             return Vec::new();
         }

@@ -5,7 +5,7 @@
 use super::{ClientGets, Effects, FinalWrite, ResponseKind, RunFacts, WorkReport};
 
 pub(super) fn judge(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientGets) {
-    let RunFacts { attempt, effects, restriction, has_writes, is_half_done, may_miss_steps, .. } = facts;
+    let RunFacts { attempt, effects, restriction, has_writes, history, may_miss_steps, .. } = facts;
     let tolerated = match report.response_kind {
         // A handler that overlooks a failure and reports a success has done its work. Discarding that response would
         // run the work twice.
@@ -15,7 +15,7 @@ pub(super) fn judge(report: WorkReport, facts: RunFacts) -> (FinalWrite, ClientG
     };
     let is_final = effects <= tolerated && !report.is_barred_by(restriction, has_writes);
     // A recovery or another retry may still do what this response has declined to do.
-    let is_open = (is_half_done || may_miss_steps) && report.response_kind != ResponseKind::Success;
+    let is_open = (history.is_half_done() || may_miss_steps) && report.response_kind != ResponseKind::Success;
     let unstored = report.response_kind.unstored();
     match report.final_write {
         FinalWrite::Complete(response) if is_final => (FinalWrite::Complete(response), ClientGets::Own),

@@ -17,6 +17,13 @@ const EFFECTS: [Effects; 6] =
     [Effects::None, Effects::Finished, Effects::StepInDoubt, Effects::Failed, Effects::CommitInDoubt, Effects::Misused];
 const RESTRICTIONS: [Restriction; 5] =
     [Restriction::None, Restriction::Doubtful, Restriction::Errors, Restriction::Commits, Restriction::Everything];
+const HISTORIES: [StepHistory; 5] = [
+    StepHistory::Empty,
+    StepHistory::Unread,
+    StepHistory::IntentOnly,
+    StepHistory::HalfDone,
+    StepHistory::HalfDoneWithUnsavedChoice,
+];
 
 fn every_combination() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
     let facts = |(effects, restriction), bits: usize| RunFacts {
@@ -25,9 +32,7 @@ fn every_combination() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
         effects,
         restriction,
         has_writes: bits & 2 > 0,
-        is_half_done: bits & 4 > 0,
-        looks_half_done: bits & 8 > 0,
-        has_unsaved: bits & 16 > 0,
+        history: HISTORIES[(bits >> 2 & 7).min(4)],
         may_miss_steps: bits & 32 > 0,
         needs_settling: bits & 64 > 0,
     };
@@ -39,8 +44,11 @@ fn every_combination() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
 /// The combinations for work that is not resumable, and that neither another run nor a recovery can contradict. Tests
 /// of their own cover those two cases.
 fn all() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
-    every_combination()
-        .filter(|(_, facts)| facts.mode != Mode::Resumable && !facts.may_miss_steps && !facts.looks_half_done)
+    every_combination().filter(|(_, facts)| {
+        facts.mode != Mode::Resumable
+            && !facts.may_miss_steps
+            && matches!(facts.history, StepHistory::Empty | StepHistory::Unread)
+    })
 }
 
 fn is_retried(response_kind: ResponseKind) -> bool {
@@ -82,7 +90,7 @@ fn over_an_unresolved_step_no_error_is_final_and_no_write_commits() {
 #[test]
 fn no_error_looks_final_while_a_record_stays_half_done() {
     for (response_kind, facts) in
-        all().filter(|(response_kind, facts)| facts.is_half_done && *response_kind != ResponseKind::Success)
+        all().filter(|(response_kind, facts)| facts.history.is_half_done() && *response_kind != ResponseKind::Success)
     {
         for final_write in [FinalWrite::Release, FinalWrite::Abandon] {
             if let (FinalWrite::Abandon, gets) = judge(WorkReport::new(final_write, response_kind), facts) {
@@ -113,14 +121,14 @@ fn resumable_work_frees_its_key_unless_something_may_have_taken_effect() {
         let (final_write, _) = judge(WorkReport::new(FinalWrite::Release, response_kind), facts);
         assert_eq!(
             matches!(final_write, FinalWrite::Release),
-            facts.effects < Effects::CommitInDoubt && !facts.is_half_done
+            facts.effects < Effects::CommitInDoubt && !facts.history.is_half_done()
         );
     }
 }
 
 #[test]
 fn no_response_of_half_done_resumable_work_is_final_after_a_failure() {
-    for (response_kind, facts) in resumable().filter(|(_, facts)| facts.is_half_done) {
+    for (response_kind, facts) in resumable().filter(|(_, facts)| facts.history.is_half_done()) {
         if facts.restriction == Restriction::Everything || facts.effects >= Effects::Failed {
             let (final_write, gets) = judge(complete(response_kind), facts);
             assert!(matches!(final_write, FinalWrite::Abandon));
@@ -144,7 +152,9 @@ fn no_refusal_is_sent_unconfirmed_if_a_recovery_could_contradict_it() {
         matches!(response_kind, ResponseKind::FinalError | ResponseKind::StatedError)
     };
     for (response_kind, facts) in all().chain(resumable()).filter(is_refusal) {
-        let facts = RunFacts { looks_half_done: true, has_unsaved: true, ..facts };
+        let history =
+            if facts.history.is_half_done() { StepHistory::HalfDoneWithUnsavedChoice } else { StepHistory::IntentOnly };
+        let facts = RunFacts { history, ..facts };
         for report in [complete(response_kind), WorkReport::new(FinalWrite::Release, response_kind)] {
             assert_ne!(judge(report, facts).1, ClientGets::Own, "{response_kind:?} with {facts:?}");
         }
@@ -155,7 +165,7 @@ fn no_refusal_is_sent_unconfirmed_if_a_recovery_could_contradict_it() {
 fn a_run_without_a_response_releases_only_untouched_resumable_work_that_would_be_blocked() {
     for (_, facts) in every_combination().filter(|(response_kind, _)| *response_kind == ResponseKind::Missing) {
         let is_untouched =
-            facts.mode == Mode::Resumable && !facts.is_half_done && facts.effects < Effects::CommitInDoubt;
+            facts.mode == Mode::Resumable && !facts.history.is_half_done() && facts.effects < Effects::CommitInDoubt;
         let is_released = is_untouched && (facts.needs_settling || facts.effects == Effects::Failed);
         match judge(WorkReport::interrupted(), facts) {
             (FinalWrite::Release, ClientGets::Own) if is_released => {}
