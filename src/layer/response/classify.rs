@@ -114,8 +114,7 @@ impl Rules {
         // A handler may return an error halfway through its writes, so an error commits them only if the handler itself
         // has added `Outcome::Done`. The layer's outcome function is not enough.
         let kind = response_kind(head, trailers);
-        let commits = matches!(kind, ResponseKind::Success | ResponseKind::StatedError);
-        WorkReport { commits, ..WorkReport::new(FinalWrite::Complete(stored), kind) }
+        WorkReport { commits_transaction: kind.is_deliberate(), ..WorkReport::new(FinalWrite::Complete(stored), kind) }
     }
 
     /// Returns whether the response may be a Connect error whose status does not reveal its code.
@@ -251,14 +250,14 @@ pub(crate) fn response_kind(head: &response::Parts, trailers: Option<&HeaderMap>
         return ResponseKind::Success;
     }
     if stated(head) == Some(Outcome::Done) {
-        return ResponseKind::StatedError;
+        return ResponseKind::ExplicitError;
     }
 
     let was_not_carried_out = Outcome::of_status(status) != Outcome::Done;
     if is_failure(status) || was_not_carried_out || invites_retry(status, head) {
         ResponseKind::RetryableError
     } else {
-        ResponseKind::FinalError
+        ResponseKind::NonRetryableError
     }
 }
 

@@ -255,8 +255,9 @@ mod tests {
         fingerprint::Fingerprint,
         key::{IdempotencyKey, Scope},
         run::{
+            lifecycle::conclusion::{StoreFacts, conclude},
             rules::{attempt_number::AttemptNumber, final_write::WorkReport},
-            state::{context::LeaseState, facts::Noticed},
+            state::context::LeaseState,
         },
         store::Claim,
     };
@@ -277,7 +278,7 @@ mod tests {
         let mut next = active_runs.enter();
         assert!(matches!(running.register(&first), Registered::NeedsRenewer(_)));
         assert!(matches!(next.register(&second), Registered::AlreadyRunning(live) if live.token() == first.token()));
-        first.conclude(WorkReport::nothing_done(), Noticed::default());
+        conclude(&first, WorkReport::nothing_done(), StoreFacts::default());
         assert!(matches!(next.register(&second), Registered::NeedsRenewer(_)));
         drop(running);
         assert!(active_runs.find(&second.id, second.token()).is_some(), "the end of the first leaves it alone");

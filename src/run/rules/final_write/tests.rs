@@ -6,12 +6,21 @@ use http::StatusCode;
 
 use super::*;
 
+/// The kind of a response, and the facts about its run.
+type Case = (ResponseKind, RunFacts);
+
 const KINDS: [ResponseKind; 5] = [
     ResponseKind::Success,
-    ResponseKind::StatedError,
-    ResponseKind::FinalError,
+    ResponseKind::ExplicitError,
+    ResponseKind::NonRetryableError,
     ResponseKind::RetryableError,
-    ResponseKind::Missing,
+    ResponseKind::NoResponse,
+];
+const MODES: [ModeFacts; 4] = [
+    ModeFacts::Plain(ReleaseLoss::Nothing),
+    ModeFacts::Plain(ReleaseLoss::EarlierRuns),
+    ModeFacts::Resumable { abandoning_blocks_key: false, has_late_call: false },
+    ModeFacts::Resumable { abandoning_blocks_key: true, has_late_call: false },
 ];
 const EFFECTS: [Effects; 6] =
     [Effects::None, Effects::Finished, Effects::StepInDoubt, Effects::Failed, Effects::CommitInDoubt, Effects::Misused];
@@ -19,82 +28,112 @@ const RESTRICTIONS: [Restriction; 5] =
     [Restriction::None, Restriction::Doubtful, Restriction::Errors, Restriction::Commits, Restriction::Everything];
 const HISTORIES: [StepHistory; 5] = [
     StepHistory::Empty,
-    StepHistory::Unread,
     StepHistory::IntentOnly,
     StepHistory::HalfDone,
     StepHistory::HalfDoneWithUnsavedChoice,
+    StepHistory::Unread,
 ];
+const FLAG_PAIRS: [(bool, bool); 4] = [(false, false), (false, true), (true, false), (true, true)];
 
-fn every_combination() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
-    let facts = |(effects, restriction), bits: usize| RunFacts {
-        mode: [Mode::Plain, Mode::Resumable][bits / 128],
-        attempt: if bits & 1 > 0 { 2 } else { 1 },
-        effects,
-        restriction,
-        has_writes: bits & 2 > 0,
-        history: HISTORIES[(bits >> 2 & 7).min(4)],
-        may_miss_steps: bits & 32 > 0,
-        needs_settling: bits & 64 > 0,
-    };
-    let pairs = EFFECTS.into_iter().flat_map(|effects| RESTRICTIONS.map(|restriction| (effects, restriction)));
-    let all = pairs.flat_map(move |pair| (0..2 * 128).map(move |bits| facts(pair, bits)));
-    all.flat_map(|facts| KINDS.map(|response_kind| (response_kind, facts)))
+fn every_case() -> impl Iterator<Item = Case> {
+    let mut all = Vec::new();
+    for mode in MODES {
+        for effects in EFFECTS {
+            for restriction in RESTRICTIONS {
+                for history in HISTORIES {
+                    for (has_pending_writes, may_have_unseen_steps) in FLAG_PAIRS {
+                        all.push(RunFacts {
+                            mode,
+                            effects,
+                            restriction,
+                            history,
+                            has_pending_writes,
+                            may_have_unseen_steps,
+                        });
+                    }
+                }
+            }
+        }
+    }
+    all.into_iter().flat_map(|facts| KINDS.map(|kind| (kind, facts)))
 }
 
-/// The combinations for work that is not resumable, and that neither another run nor a recovery can contradict. Tests
-/// of their own cover those two cases.
-fn all() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
-    every_combination().filter(|(_, facts)| {
-        facts.mode != Mode::Resumable
-            && !facts.may_miss_steps
-            && matches!(facts.history, StepHistory::Empty | StepHistory::Unread)
+/// Returns the cases that neither another run nor a recovery can contradict. The others have tests of their own.
+fn uncontested_cases() -> impl Iterator<Item = Case> {
+    every_case().filter(|(_, facts)| {
+        !facts.may_have_unseen_steps && matches!(facts.history, StepHistory::Empty | StepHistory::Unread)
     })
 }
 
-fn is_retried(response_kind: ResponseKind) -> bool {
-    matches!(response_kind, ResponseKind::RetryableError | ResponseKind::Missing)
+fn plain_cases() -> impl Iterator<Item = Case> {
+    uncontested_cases().filter(|(_, facts)| !is_resumable(facts))
 }
 
-fn complete(response_kind: ResponseKind) -> WorkReport {
-    WorkReport::new(FinalWrite::Complete(StoredResponse::not_replayable(StatusCode::OK)), response_kind)
+fn resumable_cases() -> impl Iterator<Item = Case> {
+    uncontested_cases().filter(|(_, facts)| is_resumable(facts))
+}
+
+fn is_resumable(facts: &RunFacts) -> bool {
+    matches!(facts.mode, ModeFacts::Resumable { .. })
+}
+
+fn is_retried(kind: ResponseKind) -> bool {
+    matches!(kind, ResponseKind::RetryableError | ResponseKind::NoResponse)
+}
+
+fn complete(kind: ResponseKind) -> WorkReport {
+    WorkReport::new(FinalWrite::Complete(StoredResponse::not_replayable(StatusCode::OK)), kind)
+}
+
+fn release(kind: ResponseKind) -> WorkReport {
+    WorkReport::new(FinalWrite::Release, kind)
+}
+
+fn abandon(kind: ResponseKind) -> WorkReport {
+    WorkReport::new(FinalWrite::Abandon, kind)
 }
 
 #[test]
 fn a_response_is_stored_or_asks_for_a_retry() {
-    for (response_kind, facts) in all() {
-        match judge(complete(response_kind), facts) {
-            (FinalWrite::Complete(_), gets) => {
-                assert!(gets == ClientGets::Own && facts.effects < Effects::CommitInDoubt)
+    for (kind, facts) in plain_cases() {
+        let Conclusion { final_write, client_response } = choose_conclusion(complete(kind), facts);
+        match final_write {
+            FinalWrite::Complete(_) => {
+                assert_eq!(client_response, ClientResponse::Original);
+                assert!(facts.effects < Effects::CommitInDoubt);
             }
-            (FinalWrite::Abandon, gets) => {
+            FinalWrite::Abandon => {
                 assert!(facts.effects > Effects::Finished || facts.restriction >= Restriction::Errors);
-                assert_eq!(gets == ClientGets::Own, is_retried(response_kind));
+                assert_eq!(client_response == ClientResponse::Original, is_retried(kind));
             }
-            (FinalWrite::Release, _) => panic!("{response_kind:?} with {facts:?} releases the key"),
+            FinalWrite::Release => panic!("{kind:?} with {facts:?} releases the key"),
         }
     }
 }
 
 #[test]
 fn over_an_unresolved_step_no_error_is_final_and_no_write_commits() {
-    for (response_kind, facts) in all().filter(|(_, facts)| facts.effects <= Effects::Finished) {
-        let least = match response_kind {
-            ResponseKind::FinalError | ResponseKind::RetryableError | ResponseKind::Missing => Restriction::Errors,
-            ResponseKind::Success if facts.has_writes => Restriction::Commits,
-            ResponseKind::Success | ResponseKind::StatedError => Restriction::Everything,
+    for (kind, facts) in plain_cases().filter(|(_, facts)| facts.effects <= Effects::Finished) {
+        let weakest_blocking = match kind {
+            ResponseKind::NonRetryableError | ResponseKind::RetryableError | ResponseKind::NoResponse => {
+                Restriction::Errors
+            }
+            ResponseKind::Success if facts.has_pending_writes => Restriction::Commits,
+            ResponseKind::Success | ResponseKind::ExplicitError => Restriction::Everything,
         };
-        assert_eq!(matches!(judge(complete(response_kind), facts).0, FinalWrite::Abandon), facts.restriction >= least);
+        let final_write = choose_conclusion(complete(kind), facts).final_write;
+        assert_eq!(matches!(final_write, FinalWrite::Abandon), facts.restriction >= weakest_blocking);
     }
 }
 
 #[test]
 fn no_error_looks_final_while_a_record_stays_half_done() {
-    for (response_kind, facts) in
-        all().filter(|(response_kind, facts)| facts.history.is_half_done() && *response_kind != ResponseKind::Success)
-    {
-        for final_write in [FinalWrite::Release, FinalWrite::Abandon] {
-            if let (FinalWrite::Abandon, gets) = judge(WorkReport::new(final_write, response_kind), facts) {
-                assert_eq!(gets == ClientGets::Own, is_retried(response_kind));
+    let errors = plain_cases().filter(|(kind, _)| *kind != ResponseKind::Success);
+    for (kind, facts) in errors.filter(|(_, facts)| facts.history.is_half_done()) {
+        for report in [release(kind), abandon(kind)] {
+            let conclusion = choose_conclusion(report, facts);
+            if matches!(conclusion.final_write, FinalWrite::Abandon) {
+                assert_eq!(conclusion.client_response == ClientResponse::Original, is_retried(kind));
             }
         }
     }
@@ -102,91 +141,88 @@ fn no_error_looks_final_while_a_record_stays_half_done() {
 
 #[test]
 fn no_refusal_looks_final_if_another_run_may_have_begun_a_step() {
-    for (_, facts) in all() {
-        for report in
-            [complete(ResponseKind::FinalError), WorkReport::new(FinalWrite::Release, ResponseKind::FinalError)]
-        {
-            assert_eq!(judge(report, RunFacts { may_miss_steps: true, ..facts }).1, ClientGets::NotCommitted);
+    for (_, facts) in plain_cases() {
+        let facts = RunFacts { may_have_unseen_steps: true, ..facts };
+        for report in [complete(ResponseKind::NonRetryableError), release(ResponseKind::NonRetryableError)] {
+            assert_eq!(choose_conclusion(report, facts).client_response, ClientResponse::NotCommitted);
         }
     }
 }
 
-fn resumable() -> impl Iterator<Item = (ResponseKind, RunFacts)> {
-    all().map(|(response_kind, facts)| (response_kind, RunFacts { mode: Mode::Resumable, ..facts }))
-}
-
 #[test]
 fn resumable_work_frees_its_key_unless_something_may_have_taken_effect() {
-    for (response_kind, facts) in resumable() {
-        let (final_write, _) = judge(WorkReport::new(FinalWrite::Release, response_kind), facts);
-        assert_eq!(
-            matches!(final_write, FinalWrite::Release),
-            facts.effects < Effects::CommitInDoubt && !facts.history.is_half_done()
-        );
+    for (kind, facts) in resumable_cases() {
+        let final_write = choose_conclusion(release(kind), facts).final_write;
+        let is_untouched = facts.effects < Effects::CommitInDoubt && !facts.history.is_half_done();
+        assert_eq!(matches!(final_write, FinalWrite::Release), is_untouched);
     }
 }
 
 #[test]
 fn no_response_of_half_done_resumable_work_is_final_after_a_failure() {
-    for (response_kind, facts) in resumable().filter(|(_, facts)| facts.history.is_half_done()) {
+    for (kind, facts) in resumable_cases().filter(|(_, facts)| facts.history.is_half_done()) {
         if facts.restriction == Restriction::Everything || facts.effects >= Effects::Failed {
-            let (final_write, gets) = judge(complete(response_kind), facts);
-            assert!(matches!(final_write, FinalWrite::Abandon));
-            assert_eq!(gets == ClientGets::Own, is_retried(response_kind));
+            let conclusion = choose_conclusion(complete(kind), facts);
+            assert!(matches!(conclusion.final_write, FinalWrite::Abandon));
+            assert_eq!(conclusion.client_response == ClientResponse::Original, is_retried(kind));
         }
     }
 }
 
 #[test]
 fn only_a_first_run_without_effects_frees_its_key() {
-    for (response_kind, facts) in all() {
-        let (final_write, _) = judge(WorkReport::new(FinalWrite::Release, response_kind), facts);
-        let is_untouched = (facts.effects, facts.attempt) == (Effects::None, 1);
-        assert_eq!(matches!(final_write, FinalWrite::Release), is_untouched);
+    for (kind, facts) in plain_cases() {
+        let final_write = choose_conclusion(release(kind), facts).final_write;
+        let is_first_run = matches!(facts.mode, ModeFacts::Plain(ReleaseLoss::Nothing));
+        assert_eq!(matches!(final_write, FinalWrite::Release), is_first_run && facts.effects == Effects::None);
     }
 }
 
 #[test]
 fn no_refusal_is_sent_unconfirmed_if_a_recovery_could_contradict_it() {
-    let is_refusal = |(response_kind, _): &(ResponseKind, RunFacts)| {
-        matches!(response_kind, ResponseKind::FinalError | ResponseKind::StatedError)
-    };
-    for (response_kind, facts) in all().chain(resumable()).filter(is_refusal) {
+    let refusals = uncontested_cases()
+        .filter(|(kind, _)| matches!(kind, ResponseKind::NonRetryableError | ResponseKind::ExplicitError));
+    for (kind, facts) in refusals {
         let history =
             if facts.history.is_half_done() { StepHistory::HalfDoneWithUnsavedChoice } else { StepHistory::IntentOnly };
         let facts = RunFacts { history, ..facts };
-        for report in [complete(response_kind), WorkReport::new(FinalWrite::Release, response_kind)] {
-            assert_ne!(judge(report, facts).1, ClientGets::Own, "{response_kind:?} with {facts:?}");
+        for report in [complete(kind), release(kind)] {
+            let client_response = choose_conclusion(report, facts).client_response;
+            assert_ne!(client_response, ClientResponse::Original, "{kind:?} with {facts:?}");
         }
     }
 }
 
 #[test]
 fn a_run_without_a_response_releases_only_untouched_resumable_work_that_would_be_blocked() {
-    for (_, facts) in every_combination().filter(|(response_kind, _)| *response_kind == ResponseKind::Missing) {
+    for (_, facts) in every_case().filter(|(kind, _)| *kind == ResponseKind::NoResponse) {
         let is_untouched =
-            facts.mode == Mode::Resumable && !facts.history.is_half_done() && facts.effects < Effects::CommitInDoubt;
-        let is_released = is_untouched && (facts.needs_settling || facts.effects == Effects::Failed);
-        match judge(WorkReport::interrupted(), facts) {
-            (FinalWrite::Release, ClientGets::Own) if is_released => {}
-            (FinalWrite::Abandon, ClientGets::Own) if !is_released => {}
-            judged => panic!("{judged:?} with {facts:?}"),
-        }
+            is_resumable(&facts) && !facts.history.is_half_done() && facts.effects < Effects::CommitInDoubt;
+        let is_released = is_untouched && (facts.mode.abandoning_blocks_key() || facts.effects == Effects::Failed);
+        let expected = if is_released { FinalWrite::Release } else { FinalWrite::Abandon };
+
+        let conclusion = choose_conclusion(WorkReport::interrupted(), facts);
+        assert_eq!(discriminant(&conclusion.final_write), discriminant(&expected), "{conclusion:?} with {facts:?}");
+        assert_eq!(conclusion.client_response, ClientResponse::Original, "{facts:?}");
     }
 }
 
+/// The rules for plain mode do not know whether abandoning blocks the key, so this concerns only resumable work.
 #[test]
 fn a_guard_against_reruns_changes_nothing_for_a_run_with_a_response() {
-    let has_response = |response_kind| response_kind != ResponseKind::Missing;
-    for (response_kind, facts) in
-        every_combination().filter(|(kind, facts)| has_response(*kind) && facts.needs_settling)
-    {
-        let judged = |needs_settling| {
-            let reports = [FinalWrite::Release, FinalWrite::Abandon].map(|write| WorkReport::new(write, response_kind));
-            let reports = reports.into_iter().chain([complete(response_kind)]);
-            let judged = reports.map(|report| judge(report, RunFacts { needs_settling, ..facts }));
-            Vec::from_iter(judged.map(|(final_write, gets)| (discriminant(&final_write), gets)))
-        };
-        assert_eq!(judged(true), judged(false), "{response_kind:?} with {facts:?}");
+    let responses = every_case().filter(|(kind, _)| *kind != ResponseKind::NoResponse);
+    for (kind, guarded) in responses.filter(|(_, facts)| facts.mode.abandoning_blocks_key()) {
+        let mode = ModeFacts::Resumable { abandoning_blocks_key: false, has_late_call: false };
+        let unguarded = RunFacts { mode, ..guarded };
+
+        for report in [release, abandon, complete] {
+            let with_guard = choose_conclusion(report(kind), guarded);
+            let without_guard = choose_conclusion(report(kind), unguarded);
+            assert_eq!(
+                (discriminant(&with_guard.final_write), with_guard.client_response),
+                (discriminant(&without_guard.final_write), without_guard.client_response),
+                "{kind:?} with {guarded:?}"
+            );
+        }
     }
 }
