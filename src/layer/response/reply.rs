@@ -43,10 +43,10 @@ pub(crate) fn reply_with(
         }
         Reply::Refused(rejection, cause) => {
             let is_duplicate = rejection == Rejection::InFlight && pending_claim.attempt == AttemptNumber::Unassigned;
-            if is_duplicate && !pending_claim.is_temporary {
+            if is_duplicate && !pending_claim.is_rejection_temporary {
                 shared.warnings.of_in_flight(&shared.engine.policy, &pending_claim.id);
             }
-            let retry_secs = pending_claim.is_temporary.then(|| pending_claim.owner_lease().as_secs());
+            let retry_secs = pending_claim.is_rejection_temporary.then(|| pending_claim.retry_after().as_secs());
             let other = OtherRun { retry_secs, response: None };
             let mut response = reject_for(shared, &rejection, info, other);
             if let Some(cause) = cause {

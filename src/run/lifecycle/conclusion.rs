@@ -17,9 +17,8 @@ use crate::{
             },
             mode::Mode,
         },
-        state::context::{InnerLayer, RunContext, RunStage, RunState},
+        state::context::{RunContext, RunState},
     },
-    store::steps::EndMark,
 };
 
 /// The facts that may take a store call, and that a run therefore finds out before it locks its state.
@@ -38,15 +37,15 @@ pub(in crate::run) fn conclude(run: &RunContext, mut report: WorkReport, store_f
     let transaction_effects = transaction_effects(run);
 
     let mut state = run.state();
-    if let Some(journal) = state.journal.as_deref_mut() {
+    if let Some(journal) = state.journal_mut() {
         close_nested_runs(journal, response_kind);
     }
     // No handler has run, but middleware between the layers may have dropped the `Outcome` that says so.
-    if state.inner_layer == InnerLayer::Rejects {
+    if state.work.is_rejected_by_inner_layer() {
         report = WorkReport { is_streaming, ..WorkReport::nothing_done() };
     }
 
-    let journal = state.journal.as_deref();
+    let journal = state.journal();
     let unresolved = journal.and_then(|journal| journal.restriction(report.stores_error()));
     let facts = RunFacts {
         mode: mode_facts(run, &state),
@@ -67,26 +66,11 @@ pub(in crate::run) fn conclude(run: &RunContext, mut report: WorkReport, store_f
         observe::left_unresolved(step.name());
     }
 
-    let end = match response_kind {
-        // A timeout cancels the handler, but not the call that it was waiting for, so only a panic has a mark.
-        ResponseKind::NoResponse => state.end.filter(|end| *end == EndMark::BrokenOff),
-        _ if state.has_refused_step => Some(EndMark::BrokenOff),
-        _ => Some(EndMark::Rerun),
-    };
-    state.end = end.filter(|_| !conclusion.final_write.stores_response());
-    match conclusion.final_write {
-        // A stream may last for as long as its client listens.
-        FinalWrite::Complete(_) => {
-            state.has_response = !is_streaming;
-            state.is_last_attempt = !is_streaming;
-            state.slow_at = None;
-        }
-        // Another run of the key may begin as soon as the store allows it.
-        FinalWrite::Release => {
-            state.stage = RunStage::Releasing;
-            state.is_last_attempt = true;
-        }
-        FinalWrite::Abandon => state.stop(),
+    state.ownership.prepare_for(&conclusion.final_write);
+    // The work of a stream goes on, and only ends with the second report.
+    let keeps_streaming = is_streaming && conclusion.final_write.stores_response();
+    if !keeps_streaming {
+        state.work.note_end(response_kind, &conclusion.final_write);
     }
 
     // A subscriber is the user's code, which must not run under the lock.
@@ -123,8 +107,8 @@ fn release_loss(run: &RunContext, state: &RunState) -> ReleaseLoss {
         return ReleaseLoss::EarlierRuns;
     }
 
-    let is_fingerprint_keyed = state.claim.fingerprint.key_number().is_some();
-    if is_fingerprint_keyed && state.journal.as_deref().is_some_and(Journal::has_unresolved_step) {
+    let is_fingerprint_keyed = state.ownership.claim().fingerprint.key_number().is_some();
+    if is_fingerprint_keyed && state.journal().is_some_and(Journal::has_unresolved_step) {
         ReleaseLoss::StepKey
     } else {
         ReleaseLoss::Nothing
@@ -141,8 +125,8 @@ fn transaction_effects(run: &RunContext) -> Effects {
 
 /// Returns the side effects of the run's steps, and of any other run that has owned the record in the meantime.
 fn step_effects(state: &RunState) -> Effects {
-    let own_effects = state.journal.as_deref().map_or(Effects::None, Journal::effects);
-    if state.is_shared { own_effects.max(Effects::Finished) } else { own_effects }
+    let own_effects = state.journal().map_or(Effects::None, Journal::effects);
+    if state.ownership.had_other_owner() { own_effects.max(Effects::Finished) } else { own_effects }
 }
 
 /// Lets resumable work begin to stream despite an unresolved step, because the rest of the stream may still replay it.

@@ -7,6 +7,7 @@
 use super::run::Run;
 use crate::run::{
     journal::Journal,
+    record::step_list::load_steps,
     rules::mode::Mode,
     state::context::{EarlierSteps, RunContext},
 };
@@ -59,10 +60,10 @@ impl Run {
     /// Returns what the attempts of this run's key have done. After a takeover, this may have to read the record.
     pub(crate) async fn progress(&self) -> Progress {
         let run = &*self.context;
-        let is_record_unreadable = run.attempt.is_rerun() && run.load_steps().await.is_err();
+        let is_record_unreadable = run.attempt.is_rerun() && load_steps(run).await.is_err();
 
         let state = run.state();
-        let journal = state.journal.as_deref();
+        let journal = state.journal();
         let steps = if is_record_unreadable { Steps::Called } else { Steps::of(journal) };
         Progress {
             started: Started::of(run, journal, steps),
@@ -80,7 +81,7 @@ impl Started {
         }
 
         // An operator's `resume` allows one more run, so its mark must not keep that run's error from being stored.
-        let list_has_only_mark = matches!(run.earlier, EarlierSteps::None(Some(_)));
+        let list_has_only_mark = matches!(run.earlier_steps, EarlierSteps::OnlyMark(_));
         match steps {
             Steps::None => Self::Never,
             Steps::ListOnly if list_has_only_mark => Self::Never,

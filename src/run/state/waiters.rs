@@ -1,10 +1,12 @@
-//! Per-process queues of retries that wait for a key.
+//! The queues of the retries in this process that wait for a key.
 //!
-//! Only the first retry in a queue polls the store.
+//! A burst of duplicates must not become a burst of store calls. So the retries of one request form a queue, and only
+//! the first of them watches the key's owner. When it leaves, it passes what it has found on to those behind it.
+//! `lifecycle::claim` gives each caller a [`Waiter`], which does nothing unless the caller has to wait.
 
 use std::{
     collections::HashMap,
-    ops::ControlFlow,
+    fmt,
     sync::{
         Arc, Mutex, PoisonError, Weak,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -18,7 +20,10 @@ use tokio::{
 
 use crate::{fingerprint::Fingerprint, response::StoredResponse, store::RecordId};
 
-/// A fair lock, which the first waiter holds.
+/// Identifies a request, whose retries share a queue.
+type QueueKey = (RecordId, Fingerprint);
+
+/// A queue is a fair lock, which its first waiter holds.
 type Queue = AsyncMutex<Found>;
 
 /// What the first waiter of a queue has left for those behind it.
@@ -27,114 +32,134 @@ enum Found {
     #[default]
     Nothing,
     Response(StoredResponse),
-    /// The record rejects retries. Each waiter needs its own claim for the details, but need not wait for its turn.
+    /// The record rejects retries. Each waiter needs its own claim for the details, but need not queue for that claim.
     Rejection,
 }
-
-type Queues = HashMap<(RecordId, Fingerprint), Weak<Queue>>;
 
 /// The queues of a layer and its clones.
 #[derive(Default)]
 pub(in crate::run) struct Waiters {
-    queues: Mutex<Queues>,
+    queues: Mutex<HashMap<QueueKey, Weak<Queue>>>,
+    /// The number of waiting callers, in all queues together.
     count: Arc<AtomicUsize>,
 }
 
-/// The place of one retry among the waiters.
+/// One caller's position among the [`Waiters`].
 #[derive(Default)]
-pub(in crate::run) struct Place {
-    /// The number of waiters, once it includes this one.
+pub(in crate::run) struct Waiter {
+    /// The number of waiting callers, once it includes this one.
     count: Option<Arc<AtomicUsize>>,
-    /// The head of its queue, once it has reached it.
+    /// The lock of the caller's queue, while the caller is first in it.
     head: Option<OwnedMutexGuard<Found>>,
-    /// Whether it has already left a queue because of a [`Found::Rejection`].
+    /// Whether the caller has already left a queue because of a [`Found::Rejection`].
     has_left_for_rejection: bool,
 }
 
-/// Omits the keys and the responses.
-impl std::fmt::Debug for Waiters {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Waiters").field("count", &self.count).finish_non_exhaustive()
-    }
+/// What a caller has to do after [`Waiter::queue_up`].
+pub(in crate::run) enum Queued {
+    /// Nobody was ahead of the caller, so it has to watch the owner.
+    First,
+    /// The caller has waited behind others, or until its deadline. The key may have another owner by now.
+    ClaimAgain,
+    /// A retry ahead of the caller has found this response.
+    Replay(StoredResponse),
 }
 
 impl Waiters {
-    fn queue(&self, request: (RecordId, Fingerprint)) -> Arc<Queue> {
+    /// Returns the queue for a request, which the first call creates.
+    fn queue(&self, key: QueueKey) -> Arc<Queue> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(queue) = queues.get(&request).and_then(Weak::upgrade) {
+        if let Some(queue) = queues.get(&key).and_then(Weak::upgrade) {
             return queue;
         }
-        // Remove empty queues before the map has to grow.
+
+        // Remove the empty queues before the map has to grow.
         if queues.len() == queues.capacity() {
             queues.retain(|_, queue| queue.strong_count() > 0);
         }
         let queue = Arc::default();
-        queues.insert(request, Arc::downgrade(&queue));
+        queues.insert(key, Arc::downgrade(&queue));
         queue
     }
 }
 
-impl Place {
-    /// Counts this retry as waiting. Returns `false` if there is no room for it.
-    pub(in crate::run) fn enter(&mut self, waiters: &Waiters, most: usize) -> bool {
-        let count = &waiters.count;
-        if self.count.is_none() && count.fetch_update(Relaxed, Relaxed, |n| (n < most).then_some(n + 1)).is_ok() {
-            self.count = Some(Arc::clone(count));
+/// Omits the keys and the responses.
+impl fmt::Debug for Waiters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Waiters").field("count", &self.count).finish_non_exhaustive()
+    }
+}
+
+impl Waiter {
+    /// Counts this caller as waiting, unless it is counted already. Returns `false` if `max_waiters` others are.
+    pub(in crate::run) fn try_enter(&mut self, waiters: &Waiters, max_waiters: usize) -> bool {
+        if self.count.is_some() {
+            return true;
         }
-        self.count.is_some()
+
+        let counted = waiters.count.fetch_update(Relaxed, Relaxed, |count| (count < max_waiters).then_some(count + 1));
+        if counted.is_err() {
+            return false;
+        }
+        self.count = Some(Arc::clone(&waiters.count));
+        true
+    }
+
+    /// Joins the queue of a request, and waits until this caller is first in it, or until `deadline`.
+    pub(in crate::run) async fn queue_up(&mut self, waiters: &Waiters, key: QueueKey, deadline: Instant) -> Queued {
+        if self.head.is_some() {
+            return Queued::First;
+        }
+
+        let queue = waiters.queue(key);
+        if let Ok(mut head) = Arc::clone(&queue).try_lock_owned() {
+            // This caller has just met an owner, so whatever an earlier waiter has left is outdated.
+            *head = Found::Nothing;
+            self.head = Some(head);
+            return Queued::First;
+        }
+
+        let Ok(mut head) = timeout_at(deadline, queue.lock_owned()).await else { return Queued::ClaimAgain };
+        let queued = match &*head {
+            Found::Nothing => Queued::ClaimAgain,
+            Found::Response(response) => Queued::Replay(response.clone()),
+            // This caller has met a new owner since that rejection. If it left again, it would claim in a busy loop.
+            Found::Rejection if self.has_left_for_rejection => {
+                *head = Found::Nothing;
+                Queued::ClaimAgain
+            }
+            // Dropping `head` lets the next waiter claim at the same time.
+            Found::Rejection => {
+                self.has_left_for_rejection = true;
+                return Queued::ClaimAgain;
+            }
+        };
+        self.head = Some(head);
+        queued
     }
 
     /// Leaves the queue, and passes a stored response on to the other waiters.
-    pub(in crate::run) fn leave(&mut self, replayed: Option<&StoredResponse>) {
-        if let (Some(mut head), Some(response)) = (self.head.take(), replayed) {
+    pub(in crate::run) fn leave_with_response(&mut self, response: &StoredResponse) {
+        if let Some(mut head) = self.head.take() {
             *head = Found::Response(response.clone());
         }
     }
 
-    /// Leaves the queue, and lets the other waiters claim concurrently, because the record would reject them too. In
-    /// turn, each of them would wait for the round trips of all those before it.
-    pub(in crate::run) fn leave_after_rejection(&mut self) {
+    /// Leaves the queue, and lets the other waiters claim concurrently, because the record would reject them too.
+    /// Otherwise each of them would wait for the round trips of all those before it.
+    pub(in crate::run) fn leave_with_rejection(&mut self) {
         if let Some(mut head) = self.head.take() {
             *head = Found::Rejection;
         }
     }
 
-    /// Returns `Continue` if this retry is first in its queue. Otherwise waits until it is first, and returns any
-    /// response that its predecessor has found. The key may have another owner by then.
-    pub(in crate::run) async fn queue_up(
-        &mut self,
-        waiters: &Waiters,
-        request: (RecordId, Fingerprint),
-        deadline: Instant,
-    ) -> ControlFlow<Option<StoredResponse>> {
-        if self.head.is_some() {
-            return ControlFlow::Continue(());
-        }
-        let queue = waiters.queue(request);
-        if let Ok(mut head) = Arc::clone(&queue).try_lock_owned() {
-            // This retry has just met an owner, and nobody is before it.
-            *head = Found::Nothing;
-            self.head = Some(head);
-            return ControlFlow::Continue(());
-        }
-        let Ok(mut head) = timeout_at(deadline, queue.lock_owned()).await else { return ControlFlow::Break(None) };
-        let mut response = None;
-        match &*head {
-            Found::Nothing => {}
-            Found::Response(found) => response = Some(found.clone()),
-            // This retry has met a new owner since, and would otherwise claim again and again.
-            Found::Rejection if self.has_left_for_rejection => *head = Found::Nothing,
-            Found::Rejection => {
-                self.has_left_for_rejection = true;
-                return ControlFlow::Break(None);
-            }
-        }
-        self.head = Some(head);
-        ControlFlow::Break(response)
+    /// Leaves the queue without having found anything, so that the next waiter becomes the first.
+    pub(in crate::run) fn leave(&mut self) {
+        self.head = None;
     }
 }
 
-impl Drop for Place {
+impl Drop for Waiter {
     fn drop(&mut self) {
         if let Some(count) = &self.count {
             count.fetch_sub(1, Relaxed);

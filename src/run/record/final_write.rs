@@ -1,0 +1,128 @@
+//! Sends a run's [final write](../../../ARCHITECTURE.md#the-map) once, with what an abandoned record has to keep.
+//!
+//! Completing and releasing a record need only the fencing token. A write that abandons the record also tells the next
+//! attempt what has happened: it carries the step list or an end mark, and says how long the record is kept.
+//! `lifecycle::end` chooses the write, and deals with a failure.
+
+use crate::{
+    response::StoredResponse,
+    run::{
+        rules::{final_write::FinalWrite, policy::Scanning},
+        state::context::{EarlierSteps, RunContext},
+    },
+    store::{Fenced, StoreError, lifetime::Kept, steps::EndMark},
+};
+
+/// Sends the final write of a run, without retrying it and without reclaiming a lost record.
+pub(in crate::run) fn send_final_write<'a>(
+    run: &'a RunContext,
+    final_write: &'a FinalWrite,
+) -> impl Future<Output = Result<Fenced, StoreError>> + 'a {
+    let mut claim = run.claim();
+    let mut step_list = None;
+    if matches!(final_write, FinalWrite::Abandon) {
+        step_list = final_step_list(run);
+        if let Some(kept) = lifetime_without_steps(run) {
+            claim.lease.keep(kept);
+        }
+    }
+    run.engine.write(&run.id, &claim, final_write, step_list)
+}
+
+/// Returns whether the work has asked for a rerun that stays blocked until the final write has arrived.
+///
+/// That write carries the reason for the rerun: an end mark, or a failed commit, whose intent was never recorded.
+pub(in crate::run) fn rerun_needs_final_write(run: &RunContext) -> bool {
+    let is_at_most_once = run.engine.policy.retries.is_at_most_once();
+    let asks_for_rerun = is_at_most_once && run.state().work.end_mark() == Some(EndMark::Rerun);
+    asks_for_rerun && (needs_end_mark(run) || !run.journal().is_in_record())
+}
+
+/// Writes to an abandoned record that its takeover has ended without starting the work.
+///
+/// By default, each takeover counts as a call of every step, which would outdate an operator's lookup.
+pub(in crate::run) async fn record_that_nothing_was_called(run: &RunContext) {
+    let claim = run.claim();
+    let Some(mut last_calls) = run.state().take_last_calls() else { return };
+    let Ok(Some(record)) = run.engine.look_up(&run.id).await else { return };
+    let Some(step_list) = record.steps else { return };
+    if record.token != claim.token || step_list.is_sealed() {
+        return;
+    }
+
+    last_calls.read(Some(&step_list));
+    let step_list = last_calls.write(step_list, claim.token, run.attempt.get());
+    let _ = run.engine.write(&run.id, &claim, &FinalWrite::Abandon, Some(step_list)).await;
+}
+
+/// Returns the step list with which a run abandons its record, or `None` to leave the stored list as it is.
+fn final_step_list(run: &RunContext) -> Option<StoredResponse> {
+    let own_list = encode_journal(run);
+    let end_mark = run.state().work.end_mark();
+    if !needs_end_mark(run) {
+        return own_list;
+    }
+
+    // A list without a mark would allow a rerun, so a run that counts as a crash writes none.
+    let end_mark = end_mark?;
+    let list_to_mark = match (own_list, &run.earlier_steps) {
+        (Some(own_list), _) => Some(own_list),
+        (None, EarlierSteps::OnlyMark(earlier_list)) => Some(earlier_list.clone()),
+        (None, EarlierSteps::None | EarlierSteps::Present) => None,
+    };
+    Some(end_mark.write(list_to_mark, run.token()))
+}
+
+/// Returns whether only an end mark can show how this run has ended. Steps allow a rerun without one.
+fn needs_end_mark(run: &RunContext) -> bool {
+    // After another run has owned the record, a mark could replace that run's list.
+    run.engine.policy.retries.is_at_most_once() && !run.has_steps() && !run.state().ownership.had_other_owner()
+}
+
+/// Encodes the journal of an interrupted run, or returns `None` if the stored list must not change.
+fn encode_journal(run: &RunContext) -> Option<StoredResponse> {
+    let has_transaction = run.has_begun_transaction();
+    let mut journal = run.journal();
+    if has_transaction {
+        journal.go_on();
+    }
+    journal.list_receipts();
+    journal.flag_unsent();
+
+    // The next attempt, or the recovery scan, has to know whether this attempt has started anything.
+    let has_started = journal.has_calls() || has_transaction;
+    let step_list = journal.encode(has_started)?;
+
+    // This list could erase the other run's steps, so `save_steps_after_other_owner` merges the two lists instead.
+    let state = journal.state();
+    if state.ownership.had_other_owner() {
+        return None;
+    }
+
+    let Some(earlier_calls) = state.last_calls() else { return Some(step_list) };
+    let attempt = run.attempt.get();
+    let last_calls = journal.last_calls(earlier_calls, attempt);
+    Some(last_calls.write(step_list, state.ownership.claim().token, attempt))
+}
+
+/// Returns the lifetime of an abandoned record that is known to have no steps, or `None` to keep that of the claim.
+///
+/// The claim had to allow for steps, so its lifetime may be unlimited.
+fn lifetime_without_steps(run: &RunContext) -> Option<Kept> {
+    let journal = run.journal();
+    let state = journal.state();
+    let may_have_steps = !run.attempt.is_first() || journal.has_calls() || state.ownership.had_other_owner();
+    if may_have_steps {
+        return None;
+    }
+
+    let policy = &run.engine.policy;
+    let blocks_key = policy.retries.is_at_most_once() && state.work.end_mark() != Some(EndMark::Rerun);
+    if !blocks_key {
+        return Some(policy.kept_without_steps());
+    }
+
+    // If a scan runs, the record keeps the claim's lifetime, so that the scan reports the blocked key and deletes it.
+    let is_scanned = policy.scan >= Scanning::AfterUse && run.engine.store.as_inspect().is_some();
+    if is_scanned { None } else { Some(Kept::retained(policy.blocks_for())) }
+}

@@ -1,0 +1,143 @@
+//! Gets a record back for the run that has lost it.
+//!
+//! The store may forget a record, for example in a failover. Or a retry takes the record over from a run that is only
+//! slow, and then ends without a response. In both cases the first run may hold the only response, so it claims the
+//! record again under its old [fencing token](../../../ARCHITECTURE.md#glossary). It must not do so if that could hide
+//! what another run has done. Lease renewals, writes of steps and the final write all reclaim through this module.
+
+use super::final_write::send_final_write;
+use crate::{
+    run::{
+        journal::Journal,
+        rules::{final_write::FinalWrite, mode::Mode},
+        state::{context::RunContext, ownership::RunStage},
+    },
+    store::{Claimed, Record, State, StoreError, Token, steps::decode},
+};
+
+/// How many claims a run sends to get its record back: one that finds the abandoned record, and one that replaces it.
+const MAX_CLAIMS: usize = 2;
+
+/// Whether a run has got its record back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::run) enum Reclaimed {
+    /// The run owns its record again.
+    Ours,
+    /// Another run is working. If it ends without a response, a later try may succeed.
+    OtherRunActive,
+    /// The run must not get the record back, for example because the key has a response or serves another request.
+    Impossible,
+}
+
+/// Reclaims the record of a run whose work is still running, so that no second run starts.
+///
+/// `unused_claim` is the fencing token of a claim under which nothing has run, and which may simply be replaced.
+pub(in crate::run) async fn reclaim_while_running(
+    run: &RunContext,
+    unused_claim: Option<Token>,
+) -> Result<Reclaimed, StoreError> {
+    // Untouched work is not reclaimed: a retry that found nothing done may have returned a business error, and released
+    // the key.
+    let is_untouched = run.is_untouched(run.state().journal());
+    if !run.is_running() || could_erase_steps(run) || is_untouched {
+        return Ok(Reclaimed::Impossible);
+    }
+
+    let reclaimed = reclaim(run, unused_claim).await?;
+    if reclaimed == Reclaimed::Ours && !run.is_running() {
+        // The run has ended in the meantime, so nothing else would end the lease that the claim has just written.
+        let _ = send_final_write(run, &FinalWrite::Abandon).await?;
+        return Ok(Reclaimed::Impossible);
+    }
+    Ok(reclaimed)
+}
+
+/// Returns whether a write of this run has timed out. If the record got this run's token back, that write could still
+/// arrive, and replace the steps of another run.
+pub(in crate::run) fn could_erase_steps(run: &RunContext) -> bool {
+    run.journal_shows(Journal::has_unconfirmed_write)
+}
+
+/// Claims a lost record again, unless another run is working on it or has completed it.
+///
+/// `unused_claim` is the fencing token of a claim under which nothing has run, and which may simply be replaced.
+pub(in crate::run) async fn reclaim(run: &RunContext, unused_claim: Option<Token>) -> Result<Reclaimed, StoreError> {
+    let engine = &run.engine;
+    let mut claim = run.claim();
+    claim.replaces = unused_claim;
+
+    // The receipts may be gone together with the record, so the step list has to repeat their results.
+    if let Some(journal) = run.state().journal_mut() {
+        journal.list_receipts();
+    }
+
+    for _ in 0..MAX_CLAIMS {
+        let record = match engine.with_timeout("claim", engine.store.claim(&run.id, &claim)).await {
+            Ok(Claimed::Acquired { .. }) => return Ok(Reclaimed::Ours),
+            Ok(Claimed::Existing(record)) => record,
+            Err(error) if error.is_unavailable() => return Err(error),
+            Err(_) => return Ok(Reclaimed::Impossible),
+        };
+        if record.token == claim.token {
+            return Ok(Reclaimed::Ours);
+        }
+        if !claim.repeats(&record) {
+            return Ok(Reclaimed::Impossible);
+        }
+        match record.state {
+            State::InFlight { .. } => return Ok(Reclaimed::OtherRunActive),
+            State::Completed(_) => return Ok(Reclaimed::Impossible),
+            State::Abandoned { .. } => {}
+        }
+
+        // A recovery and a handler may take different paths, so neither reclaims a record that the other has owned.
+        let involves_recovery = engine.role.is_recovery() || engine.policy.is_left_to_recovery(record.steps.as_ref());
+        if involves_recovery || would_ignore_step(run, &record).await? || !try_follow_other_owner(run) {
+            return Ok(Reclaimed::Impossible);
+        }
+        claim.replaces = Some(record.token);
+    }
+
+    // Other runs keep winning the race for the record.
+    Ok(Reclaimed::OtherRunActive)
+}
+
+/// Returns whether this run's response would ignore a step that another run has started on `record`.
+async fn would_ignore_step(run: &RunContext, record: &Record) -> Result<bool, StoreError> {
+    if !run.state().work.has_response() {
+        return Ok(false);
+    }
+    let Some(receipts) = run.engine.receipts(&run.id, record.token).await? else { return Ok(true) };
+
+    for step_list in record.steps.iter().chain(&receipts) {
+        // A list that cannot be read may have any step.
+        let Ok(steps) = decode(step_list) else { return Ok(true) };
+        if run.journal().lacks_steps_of(&steps) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Notes that this run is about to replace the claim of another run. Returns `false` if it must not.
+fn try_follow_other_owner(run: &RunContext) -> bool {
+    let mut state = run.state();
+
+    // A run that has done nothing has no response to save, and a retry of resumable work produces the same response.
+    let needs_record = state.ownership.stage() != RunStage::Releasing && run.engine.mode() != Mode::Resumable;
+    if !needs_record || state.journal().is_some_and(may_conflict_with_other_run) {
+        return false;
+    }
+
+    state.ownership.note_other_owner();
+    true
+}
+
+fn may_conflict_with_other_run(journal: &Journal) -> bool {
+    // The other run may have committed a transaction that this run reports as failed.
+    journal.has_declined_commit()
+        // A failed write may still arrive, and overwrite the other run's steps.
+        || journal.has_failed_write()
+        // The other run may have decided differently.
+        || journal.has_decided()
+}
