@@ -1,8 +1,8 @@
 //! Reads a run's [receipts](../../../ARCHITECTURE.md#glossary), to find out whether its commits have happened.
 //!
 //! A receipt proves that its transaction has committed. A missing receipt proves nothing, because the commit may still
-//! be on its way. So before the work relies on a commit having failed, [`resolve_commits`] replaces the record's fencing
-//! token, which shuts that commit out, and reads the receipts again.
+//! be on its way. So before the work relies on a commit having failed, [`resolve_commits`] replaces the record's
+//! fencing token, which shuts that commit out, and reads the receipts again.
 
 use tokio::time::{Instant, sleep};
 

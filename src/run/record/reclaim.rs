@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// How many claims a run sends to get its record back: one that finds the abandoned record, and one that replaces it.
-const MAX_CLAIMS: usize = 2;
+const MAX_CLAIMS: u32 = 2;
 
 /// Whether a run has got its record back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,5 +1,5 @@
-//! Decides when a record is marked for the [recovery scan](../../../ARCHITECTURE.md#glossary), to save index updates and
-//! round trips.
+//! Decides when a record is marked for the [recovery scan](../../../ARCHITECTURE.md#glossary), to save index updates
+//! and round trips.
 //!
 //! A SQL store must mark a record before its work can have a side effect. Setting the mark updates an index, and so
 //! does the completion that removes it. PostgreSQL therefore omits the mark from a claim that will probably only be

@@ -2,9 +2,9 @@
 //!
 //! A response takes three steps from the handler to the client:
 //!
-//! 1. The front end asks for a [`FinalWrite`] in a [`WorkReport`]. For HTTP, `layer::response::classify` derives it from
-//!    the response's `Outcome`: `Done` asks to complete the record, `NothingDone` to release it, and `Interrupted` to
-//!    abandon it.
+//! 1. The front end asks for a [`FinalWrite`] in a [`WorkReport`]. For HTTP, `layer::response::classify` derives it
+//!    from the response's `Outcome`: `Done` asks to complete the record, `NothingDone` to release it, and `Interrupted`
+//!    to abandon it.
 //! 2. [`choose_conclusion`] checks that request against the [`RunFacts`], which say what the work has really done. It
 //!    may choose another write, and may replace the response.
 //! 3. `lifecycle::end` sends the write, and returns it to the front end, which then responds.

@@ -1,4 +1,8 @@
-//! Serializes a result as JSON, and verifies that a later attempt reads back the same value.
+//! Serializes the result of a [step](../../../ARCHITECTURE.md#glossary) or a job, and checks that it survives as JSON.
+//!
+//! A later attempt continues with whatever it reads back. If that differed from the original, for example `None` for
+//! `Some(())`, the retry could take another path. Results need not implement `PartialEq`, so [`Encoded::of`] compares
+//! the two values by a checksum, which it computes with a serde serializer.
 
 use std::{
     any::type_name,
@@ -12,19 +16,22 @@ use serde_json::Error;
 /// The outcome of a result's round trip through JSON.
 #[derive(Debug)]
 pub(crate) enum Encoded {
+    /// This JSON deserializes to the same value.
     Intact(String),
-    /// Its own type does not accept this JSON. A corrected type may.
+    /// The result's own type does not accept this JSON. A corrected type may.
     Unreadable(String, Error),
     /// This JSON deserializes to a different value, such as `None` for `Some(())`.
     Changed(String),
+    /// The result cannot be written as JSON.
     Unwritable,
 }
 
 impl Encoded {
+    /// Writes a result as JSON, and reads it back.
     pub(crate) fn of<T: Serialize + DeserializeOwned>(result: &T) -> Self {
         let Ok(json) = serde_json::to_string(result) else { return Self::Unwritable };
         match serde_json::from_str::<T>(&json) {
-            Ok(read) if checksum(&read).ok() == checksum(result).ok() => Self::Intact(json),
+            Ok(read_back) if checksum(&read_back).ok() == checksum(result).ok() => Self::Intact(json),
             Ok(_) => Self::Changed(json),
             Err(error) => Self::Unreadable(json, error),
         }
@@ -35,7 +42,8 @@ impl Encoded {
 pub(in crate::run) trait Value {
     fn encode(&self) -> Encoded;
 
-    /// Returns whether it is the `Err` of a `Result`. Only serde can tell that for a value of any type.
+    /// Returns whether the value is a business error, which means the `Err` of a `Result`. Only serde can tell that for
+    /// a value of any type.
     // A separate method for business errors would leave a trap, because `commit` would then commit `Ok(Err(SoldOut))`.
     fn is_refusal(&self) -> bool;
 }
@@ -47,7 +55,7 @@ impl<T: Serialize + DeserializeOwned> Value for T {
 
     fn is_refusal(&self) -> bool {
         let is_err = Cell::new(false);
-        let _ = self.serialize(Checksum(0, Some(&is_err)));
+        let _ = self.serialize(Checksum { sum: 0, is_err: Some(&is_err) });
         is_err.get()
     }
 }
@@ -66,10 +74,11 @@ impl ResultType {
     }
 }
 
-/// Stands in for `PartialEq`, which results need not have. It ignores the order of elements, because two equal hash
-/// sets differ in it.
+/// Returns a number that is the same for equal values.
+///
+/// The checksum ignores the order of elements, because two equal hash sets can differ in their order.
 fn checksum<T: Serialize + ?Sized>(value: &T) -> Result<u64, Error> {
-    value.serialize(Checksum(0, None))
+    value.serialize(Checksum::starting_at(0))
 }
 
 fn hash(value: impl Hash) -> u64 {
@@ -78,17 +87,28 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// The sum of the parts of a value so far. The flag is set if the value itself, and not a part of it, is an `Err`.
-struct Checksum<'a>(u64, Option<&'a Cell<bool>>);
+/// A serializer whose output is the [`checksum`] of a value.
+struct Checksum<'a> {
+    /// The sum of the hashes of a compound value's parts so far. Addition makes their order irrelevant.
+    sum: u64,
+    /// Where to report whether the value itself, and not one of its parts, is the `Err` of a `Result`.
+    is_err: Option<&'a Cell<bool>>,
+}
 
 impl Checksum<'_> {
+    fn starting_at(sum: u64) -> Self {
+        Self { sum, is_err: None }
+    }
+
+    /// Adds an element, or a field with its name as the `label`.
     fn add<T: Serialize + ?Sized>(&mut self, label: impl Hash, part: &T) -> Result<(), Error> {
-        self.0 = self.0.wrapping_add(hash((label, checksum(part)?)));
+        self.sum = self.sum.wrapping_add(hash((label, checksum(part)?)));
         Ok(())
     }
 }
 
-/// Scalars count by their text, because `serde_json::Value` reads a number back with another width.
+/// Implements the methods for scalars. They hash the text of the value, because `serde_json::Value` reads a number back
+/// with another width.
 macro_rules! scalars {
     ($($method:ident($type:ty)),*) => {$(
         fn $method(self, value: $type) -> Result<u64, Error> {
@@ -147,7 +167,9 @@ impl Serializer for Checksum<'_> {
         variant: &str,
         value: &T,
     ) -> Result<u64, Error> {
-        self.1.inspect(|is_err| is_err.set((name, variant) == ("Result", "Err")));
+        if let Some(is_err) = self.is_err {
+            is_err.set(name == "Result" && variant == "Err");
+        }
         Ok(hash((variant, checksum(value)?)))
     }
 
@@ -160,11 +182,11 @@ impl Serializer for Checksum<'_> {
     }
 
     fn serialize_tuple_struct(self, name: &str, _: usize) -> Result<Self, Error> {
-        Ok(Self(hash(name), None))
+        Ok(Self::starting_at(hash(name)))
     }
 
     fn serialize_tuple_variant(self, _: &str, _: u32, variant: &str, _: usize) -> Result<Self, Error> {
-        Ok(Self(hash(variant), None))
+        Ok(Self::starting_at(hash(variant)))
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<Self, Error> {
@@ -172,14 +194,15 @@ impl Serializer for Checksum<'_> {
     }
 
     fn serialize_struct(self, name: &str, _: usize) -> Result<Self, Error> {
-        Ok(Self(hash(name), None))
+        Ok(Self::starting_at(hash(name)))
     }
 
     fn serialize_struct_variant(self, _: &str, _: u32, variant: &str, _: usize) -> Result<Self, Error> {
-        Ok(Self(hash(variant), None))
+        Ok(Self::starting_at(hash(variant)))
     }
 }
 
+/// Implements one of serde's traits for compound values, whose methods each add one part to the sum.
 macro_rules! compound {
     ($name:ident: $($method:ident($($field:ident)?)),*) => {
         impl ser::$name for Checksum<'_> {
@@ -191,7 +214,7 @@ macro_rules! compound {
             })*
 
             fn end(self) -> Result<u64, Error> {
-                Ok(self.0)
+                Ok(self.sum)
             }
         }
     };

@@ -1,9 +1,9 @@
 //! The runs that are active in this process, for one layer and its clones.
 //!
 //! [`ActiveRuns`] has two jobs. It counts the runs, so that a shutdown can *drain* them, which means to wait until they
-//! have ended. And it keeps a table of the runs by record, through which the [leases](../../../ARCHITECTURE.md#glossary)
-//! are renewed, and through which a claim finds an owner in this process. A run is in both for as long as its
-//! [`RunGuard`] exists.
+//! have ended. And it keeps a table of the runs by record, through which the
+//! [leases](../../../ARCHITECTURE.md#glossary) are renewed, and through which a claim finds an owner in this process. A
+//! run is in both for as long as its [`RunGuard`] exists.
 
 use std::{
     fmt,

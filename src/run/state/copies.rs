@@ -1,8 +1,8 @@
 //! The list of the records in which a run keeps the results of its nested runs.
 //!
-//! A nested key may expire before the enclosing work has finished. So `run::nesting::copies` stores each nested result a
-//! second time, and adds the record of that copy to [`NestedCopies`]. After its final write, the enclosing run removes
-//! the copies that no later attempt needs.
+//! A nested key may expire before the enclosing work has finished. So `run::nesting::copies` stores each nested result
+//! a second time, and adds the record of that copy to [`NestedCopies`]. After its final write, the enclosing run
+//! removes the copies that no later attempt needs.
 
 use std::{collections::HashSet, mem, sync::Arc};
 

@@ -1,4 +1,12 @@
-//! Tracks which part of the work uses a transaction: the run, a step or a commit.
+//! Finds out which part of the work uses a transaction: the run itself, a step or a commit.
+//!
+//! A later attempt skips a part that has finished. If that part has written in a transaction that then rolls back, the
+//! writes are lost. So a [step](../../../ARCHITECTURE.md#glossary) that uses its own run's transaction counts only if
+//! that transaction commits, and any use by a commit or a nested run is an error.
+//!
+//! Each part is polled through a [`Watch`], which sets the task-local [`POLLED`]. The store's transaction reports every
+//! use there. A spawned task has no such task-local, so its uses are counted as *stray*, and are attributed to each
+//! part that is running at the time.
 
 use std::cell::Cell;
 
@@ -12,78 +20,121 @@ use crate::store::{
 pub(in crate::run) enum Part {
     Run,
     Step,
+    /// A `commit` or a `commit_once`.
     Receipt,
 }
 
 /// Notices which transaction a part of the work uses.
 pub(in crate::run) struct Watch<'a> {
     part: Part,
+    /// The most serious use during the polls so far.
     used: Use,
+    /// The transaction of the run that the part belongs to.
     own: Option<&'a TransactionMonitor>,
-    /// The transaction that a task spawned by this part could use, and its stray uses before the part began.
-    nearby: Option<(TransactionMonitor, usize)>,
+    reachable: Option<ReachableTransaction>,
+}
+
+/// The transaction that a task which the part has spawned could use.
+#[derive(Clone)]
+struct ReachableTransaction {
+    monitor: TransactionMonitor,
+    /// How often spawned tasks had used the transaction when the part began.
+    stray_uses_before: usize,
 }
 
 impl<'a> Watch<'a> {
-    /// `own` is the transaction of the run that the part belongs to.
+    /// Starts to watch a part of the work. `own` is the transaction of the run that the part belongs to.
     pub(in crate::run) fn new(part: Part, own: Option<&'a TransactionMonitor>) -> Self {
-        let nearby = own.filter(|_| part != Part::Run).cloned().or_else(enclosing_transaction);
+        // A run may use its own transaction freely, so only that of an enclosing run is of interest.
+        let monitor = match part {
+            Part::Run => enclosing_transaction(),
+            Part::Step | Part::Receipt => own.cloned().or_else(enclosing_transaction),
+        };
+        let Some(monitor) = monitor else { return Self { part, used: Use::None, own, reachable: None } };
+
         // There is no way to tell whether a connection that was borrowed earlier is still in use. A write through that
         // connection looks the same as a gateway call during an open transaction. Such a step is only logged, because
         // running it again would repeat the gateway call.
-        let is_lent = nearby.as_ref().is_some_and(|monitor| monitor.activity().is_lent);
-        let nearby = nearby.map(|monitor| (monitor.clone(), monitor.activity().stray_uses));
-        Self { part, used: if is_lent { Use::Unknown } else { Use::None }, own, nearby }
+        let is_connection_lent = monitor.activity().is_lent;
+        let used = if is_connection_lent { Use::Unknown } else { Use::None };
+
+        let stray_uses_before = monitor.activity().stray_uses;
+        Self { part, used, own, reachable: Some(ReachableTransaction { monitor, stray_uses_before }) }
     }
 
-    /// Calls a function that polls the work of the part once.
-    pub(in crate::run) fn poll(&mut self, poll: &mut dyn FnMut()) {
-        let may_use = self.own.is_some_and(|own| match self.part {
-            Part::Run => true,
-            // In a spawned task, no other part encloses it.
-            Part::Step => POLLED
-                .try_with(|around| around.may_use && around.transaction.as_ref().is_some_and(|other| other.is(own)))
-                .unwrap_or(true),
-            Part::Receipt => false,
-        });
-        let transaction = self.own.cloned().or_else(enclosing_transaction);
-        let polled = Polled { transaction, may_use, used: Cell::new(Use::None) };
+    /// Calls `poll_work`, which polls the part once, and notes which transaction the part uses meanwhile.
+    pub(in crate::run) fn poll(&mut self, poll_work: &mut dyn FnMut()) {
+        let polled = Polled {
+            may_use: self.may_use_own_transaction(),
+            transaction: self.own.cloned().or_else(enclosing_transaction),
+            used: Cell::new(Use::None),
+        };
         let used = POLLED.sync_scope(polled, || {
-            poll();
+            poll_work();
             POLLED.with(|polled| polled.used.get())
         });
         self.used = self.used.max(used);
+
         // The enclosing part has used the transaction too, even if this part is dropped later.
         match (used, self.own) {
-            (Use::Foreign, _) => drop(POLLED.try_with(|around| around.note(used))),
+            (Use::Foreign, _) => {
+                let _ = POLLED.try_with(|enclosing| enclosing.note(used));
+            }
             (Use::Own, Some(own)) if self.part == Part::Step => own.record_access(),
             _ => {}
         }
     }
 
-    /// Returns what the part has used so far, including what it may have left to spawned tasks.
-    pub(in crate::run) fn finish(&self) -> Use {
-        self.used.max(match &self.nearby {
-            Some((monitor, before)) if monitor.activity().stray_uses != *before => {
-                let is_own = self.part == Part::Step && self.own.is_some();
-                if is_own { Use::Own } else { monitor.misuse() }
-            }
-            _ => Use::None,
-        })
+    fn may_use_own_transaction(&self) -> bool {
+        let Some(own) = self.own else { return false };
+        match self.part {
+            Part::Run => true,
+            Part::Receipt => false,
+            // A step may use what the part around it may use. In a spawned task, there is no such part.
+            Part::Step => POLLED
+                .try_with(|enclosing| {
+                    enclosing.may_use && enclosing.transaction.as_ref().is_some_and(|transaction| transaction.is(own))
+                })
+                .unwrap_or(true),
+        }
     }
 
-    /// Returns a function that tells whether a receipt has used a transaction by then, also in the middle of a poll.
+    /// Returns what the part has used, including what it may have left to spawned tasks.
+    ///
+    /// If such a task has used a transaction that the part must not use, this marks that transaction as misused.
+    pub(in crate::run) fn finish(&self) -> Use {
+        let Some(reachable) = &self.reachable else { return self.used };
+        if !reachable.has_new_stray_uses() {
+            return self.used;
+        }
+
+        let is_own_transaction = self.part == Part::Step && self.own.is_some();
+        let stray_use = if is_own_transaction { Use::Own } else { reachable.monitor.misuse() };
+        self.used.max(stray_use)
+    }
+
+    /// Returns a function that tells whether a commit has used a run's transaction so far.
+    ///
+    /// Unlike [`finish`](Self::finish), that function also works in the middle of a poll.
     pub(in crate::run) fn probe(&self) -> impl Fn() -> bool + use<> {
-        let nearby = self.nearby.clone();
+        let reachable = self.reachable.clone();
         move || {
-            POLLED.try_with(|polled| polled.used.get() == Use::Foreign).unwrap_or_default()
-                || nearby
+            let has_used_in_this_poll = POLLED.try_with(|polled| polled.used.get() == Use::Foreign).unwrap_or(false);
+            has_used_in_this_poll
+                || reachable
                     .as_ref()
-                    .is_some_and(|(monitor, before)| monitor.is_misused() || monitor.activity().stray_uses != *before)
+                    .is_some_and(|reachable| reachable.monitor.is_misused() || reachable.has_new_stray_uses())
         }
     }
 }
 
+impl ReachableTransaction {
+    fn has_new_stray_uses(&self) -> bool {
+        self.monitor.activity().stray_uses != self.stray_uses_before
+    }
+}
+
+/// Returns the transaction of the innermost run that is being polled and has one.
 fn enclosing_transaction() -> Option<TransactionMonitor> {
     POLLED.try_with(|polled| polled.transaction.clone()).ok().flatten()
 }

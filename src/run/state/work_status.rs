@@ -1,7 +1,8 @@
 //! What a run knows about its work apart from the steps: how the work has ended, and what it may still do.
 //!
 //! [`WorkStatus`] is part of the run's locked state. Steps, inner layers and the end of the run report events here. The
-//! final write reads the resulting [end mark](../../../ARCHITECTURE.md#the-map), which tells a retry whether it may run.
+//! final write reads the resulting [end mark](../../../ARCHITECTURE.md#the-map), which tells a retry whether it may
+//! run.
 
 use crate::{
     run::rules::final_write::{FinalWrite, ResponseKind},

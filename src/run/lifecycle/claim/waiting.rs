@@ -1,8 +1,9 @@
 //! Lets a caller wait while another run has its key.
 //!
-//! A retry waits between two of its [claims](../../../../ARCHITECTURE.md#glossary), so that it gets the owner's response
-//! instead of a 409. The retries of one request form a queue, in which only the first watches the owner. A form that was
-//! resubmitted with other values waits too, but only reads the record, because its claims would be mismatches.
+//! A retry waits between two of its [claims](../../../../ARCHITECTURE.md#glossary), so that it gets the owner's
+//! response instead of a 409. The retries of one request form a queue, in which only the first watches the owner. A
+//! form that was resubmitted with other values waits too, but only reads the record, because its claims would be
+//! mismatches.
 
 use std::time::Duration;
 
