@@ -1,4 +1,9 @@
-//! Adapts the application's recovery functions to the engine, and classifies their responses.
+//! Adapts the application's [recovery](../../ARCHITECTURE.md#glossary) functions to the engine.
+//!
+//! The engine knows nothing about HTTP, so it needs each function's response already classified and encoded for the
+//! store. That depends on the layer's rules, which may still change after the setter. So this module returns a function
+//! that creates the [`Recovery`] from the final rules. This file serves `recover`, and `decision` serves
+//! `recover_from`.
 
 #[cfg(any(feature = "actix-web", feature = "axum"))]
 pub(super) mod decision;
@@ -13,7 +18,7 @@ use tower::BoxError;
 use crate::{
     layer::{
         config::{options::RecoverBy, rules::Rules},
-        outcome::Outcome,
+        outcome::{Outcome, stated},
         response::{capture::encode_whole, classify::response_kind},
     },
     options::checked,
@@ -21,7 +26,7 @@ use crate::{
     run::{Attempt, Function, Recovery, ResponseKind},
 };
 
-/// Creates the recovery of `recover`.
+/// Wraps the function that the user has passed to `recover`.
 #[track_caller]
 pub(super) fn from_function<F>(
     name: &str,
@@ -34,25 +39,32 @@ where
     Function(Arc::new(move |rules| {
         let function = function.clone();
         let rules = Arc::new(rules);
-        Recovery::new(&name, move |attempt| stored(Arc::clone(&rules), Box::pin(function.clone()(attempt))))
+        Recovery::new(&name, move |attempt| {
+            let response = function.clone()(attempt);
+            encode_if_final(Arc::clone(&rules), Box::pin(response))
+        })
     }))
 }
 
-/// Encodes the response of a `recover` function for the store. Fails if the response is retryable.
-fn stored(
+/// Awaits the response of a `recover` function, and encodes it for the store.
+///
+/// Fails if the response is retryable, or has an `Outcome` that forbids storing it. The work then stays unfinished.
+// The future is boxed, so that applications do not compile it again for each function.
+fn encode_if_final(
     rules: Arc<Rules>,
     response: BoxFuture<'static, Result<Response<Bytes>, BoxError>>,
 ) -> BoxFuture<'static, Result<StoredResponse, BoxError>> {
     Box::pin(async move {
         let (head, body) = response.await?.into_parts();
-        let is_done = head.extensions.get::<Outcome>().is_none_or(|outcome| *outcome == Outcome::Done);
-        if !is_done || response_kind(&head, None) == ResponseKind::RetryableError {
-            return Err(not_final(head.status));
+        let may_be_stored = stated(&head).is_none_or(|outcome| outcome == Outcome::Done);
+        if !may_be_stored || response_kind(&head, None) == ResponseKind::RetryableError {
+            return Err(not_stored_error(head.status));
         }
         Ok(encode_whole(&rules, &Response::from_parts(head, body)))
     })
 }
 
-fn not_final(status: StatusCode) -> BoxError {
+/// Returns the error that is logged for a recovery whose response does not finish the work.
+fn not_stored_error(status: StatusCode) -> BoxError {
     format!("its response with the status {status} was not stored").into()
 }

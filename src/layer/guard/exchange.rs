@@ -1,4 +1,8 @@
-//! `Exchange`, the framework-independent interface through which `guard` calls the inner service.
+//! [`Exchange`], the interface through which `guard` reads the request's body and calls the inner service.
+//!
+//! The trait hides the application's types of service, future and body, so `guard` is compiled once for each framework
+//! instead of once for each route. `layer::service::erased` implements it for Tower, and `layer::frameworks::actix` for
+//! actix-web.
 
 use std::{
     future::poll_fn,
@@ -16,13 +20,13 @@ use crate::layer::body::{BoxBody, OwnBody};
 
 /// One request's exchange with the inner service.
 ///
-/// It holds the request's body, then the service's future, and then the response's body. As an [`HttpBody`], it reads
-/// the body that it currently holds.
+/// The exchange holds the request's body, then the service's future, and then the response's body. As an [`HttpBody`],
+/// it reads the body that it currently holds.
 pub(crate) trait Exchange: HttpBody<Data = Bytes, Error = BoxError> {
     type ServiceError;
     type ResponseBody;
 
-    /// Calls the service, at most once. A request without a body gets the original one, which must be unread.
+    /// Calls the service, at most once. If the body is `None`, the service gets the original one, which must be unread.
     fn start(self: Pin<&mut Self>, request: Request<Option<OwnBody>>);
 
     /// Polls the service's future. Once that is ready, the exchange drops it and holds the response's body.
@@ -44,19 +48,21 @@ pub(crate) fn call<X: Exchange + ?Sized>(
     request: Request<Option<OwnBody>>,
 ) -> impl Future<Output = Result<response::Parts, X::ServiceError>> {
     exchange.as_mut().start(request);
-    let mut future = ClearOnDrop(exchange);
+    let mut exchange = ClearOnDrop(exchange);
     async move {
-        let head = poll_fn(|cx| future.0.as_mut().poll_response(cx)).await;
-        future.keep();
+        let head = poll_fn(|cx| exchange.0.as_mut().poll_response(cx)).await;
+        // The exchange now holds the response's body, which the caller needs.
+        exchange.keep();
         head
     }
 }
 
-/// Clears an exchange when dropped, so a timeout or a panic drops its future or body before the run ends.
+/// Clears an exchange when it is dropped, so that a timeout or a panic drops the service's future or the body before
+/// the run ends.
 pub(crate) struct ClearOnDrop<'a, X: Exchange + ?Sized>(pub(crate) Pin<&'a mut X>);
 
 impl<X: Exchange + ?Sized> ClearOnDrop<'_, X> {
-    /// Leaves the exchange as it is.
+    /// Consumes this guard without clearing the exchange.
     pub(crate) fn keep(self) {
         mem::forget(self);
     }

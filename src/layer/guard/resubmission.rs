@@ -1,4 +1,9 @@
-//! Handles a form that is resubmitted with different values, after a double click or Back.
+//! Handles a form that is sent again with the same key but other values, after a double click or the Back button.
+//!
+//! For an API, that would be a plain [mismatch](../../../ARCHITECTURE.md#glossary). But each click on a form may bring
+//! a new card token, or other coordinates on an image button, and the browser shows only the response to the last
+//! click. So a second click gets the response of the first, and only a deliberate change is rejected. `guard` calls
+//! this module after a mismatch in a layer for forms.
 
 use bytes::Bytes;
 use http::{HeaderMap, Response};
@@ -16,38 +21,41 @@ use crate::{
     store::State,
 };
 
-/// Handles a form whose key was sent with other values. Each click may bring a new card token, or other coordinates on
-/// an image button, and the browser shows only the response to the last one.
-///
-/// Fails with the headers of the first response if the visitor chose another action, or changed the values on purpose.
+/// The error for a form whose visitor has chosen another action, or has changed the values on purpose.
+pub(super) struct ChangedForm {
+    /// The headers of the response to the first submission, to which the rejection links.
+    pub(super) first_headers: Box<HeaderMap>,
+}
+
+/// Waits for the first submission of a form, and decides what the second one gets.
 pub(super) async fn handle_resubmission(
     shared: &Shared,
     pending_claim: &mut PendingClaim,
     request: &BufferedRequest,
     encode: &(dyn Fn(&mut Response<Bytes>) -> StoredResponse + Send + Sync),
-) -> Result<Start, Box<HeaderMap>> {
-    let other = match pending_claim.wait_for_other_work().await {
-        Ok(other) => other,
+) -> Result<Start, ChangedForm> {
+    let first = match pending_claim.wait_for_other_work().await {
+        Ok(first) => first,
         Err(error) => return Ok(Start::Reply(Reply::Refused(Rejection::StoreUnavailable, Some(error)))),
     };
-    let rejection = match other.state {
-        None => return Ok(pending_claim.start(request.outer_claim(), &request.recognize(shared), encode).await),
-        Some(State::InFlight { .. }) => Rejection::InFlight,
-        Some(State::Completed(first)) if first.is_replayable() => {
-            let mut headers = first.decode().0.into_parts().0.headers;
-            let is_second_click = other.was_in_flight || is_navigation(&request.head.headers) && is_recent(&headers);
-            if is_second_click
-                && shared.rules.protocol.replays_changed_forms
-                && !other.has_other_selectors
-                && !is_other_action(&headers, &request.head)
-            {
-                shared.engine.warnings.emit(&Event::FormChangesIgnored(&pending_claim.id));
-                return Ok(Start::Reply(Reply::Stored(first)));
-            }
-            remove_stamp(&mut headers, Some(&request.head.headers));
-            return Err(Box::new(headers));
-        }
-        Some(_) => Rejection::Mismatch,
+    let first_response = match first.state {
+        Some(State::Completed(response)) if response.is_replayable() => response,
+        Some(State::Completed(_) | State::Abandoned { .. }) => return Ok(Start::rejected(Rejection::Mismatch)),
+        Some(State::InFlight { .. }) => return Ok(Start::rejected(Rejection::InFlight)),
+        // The first submission has released its key, so this one may claim it.
+        None => return Ok(pending_claim.start(request.outer_token(), &request.recognizer(shared), encode).await),
     };
-    Ok(Start::Reply(rejection.into()))
+
+    let (response, _trailers) = first_response.decode();
+    let mut first_headers = response.into_parts().0.headers;
+
+    let is_second_click = first.was_in_flight || (is_navigation(&request.head.headers) && is_recent(&first_headers));
+    let is_same_action = !first.has_other_selectors && !is_other_action(&first_headers, &request.head);
+    if is_second_click && is_same_action && shared.rules.protocol.replays_changed_forms {
+        shared.engine.warnings.emit(&Event::FormChangesIgnored(&pending_claim.id));
+        return Ok(Start::Reply(Reply::Stored(first_response)));
+    }
+
+    remove_stamp(&mut first_headers, Some(&request.head.headers));
+    Err(ChangedForm { first_headers: Box::new(first_headers) })
 }

@@ -1,4 +1,7 @@
-//! The responses that do not come from the handler: replays and rejections.
+//! Builds the responses that do not come from the handler: [replays](../../../ARCHITECTURE.md#glossary) and rejections.
+//!
+//! `guard` calls this module with the engine's [`Reply`], or with a rejection of its own. Each function also reports
+//! the request's outcome for metrics and logs. The format of a rejection comes from the module `rejection`.
 
 use std::mem;
 
@@ -15,68 +18,78 @@ use crate::{
     },
     observe,
     reject::Rejection,
-    response::REPLAYED,
+    response::{REPLAYED, StoredResponse},
     run::{AttemptNumber, PendingClaim, Reply},
 };
 
-/// Creates the response for a reply of the engine. `request` has the request's headers, unless a handler has taken
-/// them.
+/// Builds the response for a reply of the engine. `request_headers` is `None` if the handler has taken the request.
 pub(crate) fn reply_with(
     shared: &Shared,
     pending_claim: &PendingClaim,
     reply: Reply,
     info: RequestInfo,
-    request: Option<&HeaderMap>,
+    request_headers: Option<&HeaderMap>,
 ) -> Response<OwnBody> {
-    match reply {
-        Reply::Stored(stored) => {
-            let (response, trailers) = stored.decode();
-            let (mut head, data) = response.into_parts();
-            // The layer that stored the response may have had another preset.
-            if has_stamp(&head.headers) {
-                remove_stamp(&mut head.headers, request);
-            }
-            let data = frame(&mut head, data, info.is_head);
-            head.headers.insert(REPLAYED.clone(), HeaderValue::from_static("true"));
-            observe::set_outcome(observe::Outcome::Replayed);
-            Response::from_parts(head, OwnBody::buffered(data, trailers.map(Box::new)))
-        }
-        Reply::Refused(rejection, cause) => {
-            let is_duplicate = rejection == Rejection::InFlight && pending_claim.attempt == AttemptNumber::Unassigned;
-            if is_duplicate && !pending_claim.is_rejection_temporary {
-                shared.warnings.of_in_flight(&shared.engine.policy, &pending_claim.id);
-            }
-            let retry_secs = pending_claim.is_rejection_temporary.then(|| pending_claim.retry_after().as_secs());
-            let other = OtherRun { retry_secs, response: None };
-            let mut response = reject_for(shared, &rejection, info, other);
-            if let Some(cause) = cause {
-                response.extensions_mut().insert(cause);
-            }
-            response
-        }
+    let (rejection, cause) = match reply {
+        Reply::Stored(stored) => return replay(stored, info, request_headers),
+        Reply::Refused(rejection, cause) => (rejection, cause),
+    };
+
+    // A run that has lost its record is told `InFlight` too, but it is no duplicate.
+    let is_duplicate = rejection == Rejection::InFlight && pending_claim.attempt == AttemptNumber::Unassigned;
+    if is_duplicate && !pending_claim.is_rejection_temporary {
+        shared.warnings.of_in_flight(&shared.engine.policy, &pending_claim.id);
     }
+
+    let retry_secs = pending_claim.is_rejection_temporary.then(|| pending_claim.retry_after().as_secs());
+    let mut response = reject_with_other_run(shared, &rejection, info, OtherRun { retry_secs, response: None });
+    // Outer middleware can find the store's error in the extensions.
+    if let Some(cause) = cause {
+        response.extensions_mut().insert(cause);
+    }
+    response
 }
 
-/// Creates the response for a rejection. Another idempotency layer around this one must not store it.
+/// Builds the replay of a stored response.
+fn replay(stored: StoredResponse, info: RequestInfo, request_headers: Option<&HeaderMap>) -> Response<OwnBody> {
+    let (response, trailers) = stored.decode();
+    let (mut head, data) = response.into_parts();
+
+    // Only a layer for forms adds a stamp, but the layer that has stored the response may have had another preset.
+    if has_stamp(&head.headers) {
+        remove_stamp(&mut head.headers, request_headers);
+    }
+    let data = frame(&mut head, data, info.is_head);
+    head.headers.insert(REPLAYED.clone(), HeaderValue::from_static("true"));
+
+    observe::set_outcome(observe::Outcome::Replayed);
+    Response::from_parts(head, OwnBody::buffered(data, trailers.map(Box::new)))
+}
+
+/// Builds the response for a rejection that has nothing to say about another run.
 pub(crate) fn reject(shared: &Shared, rejection: &Rejection, info: RequestInfo) -> Response<OwnBody> {
-    reject_for(shared, rejection, info, OtherRun::default())
+    reject_with_other_run(shared, rejection, info, OtherRun::default())
 }
 
-/// Like `reject`, with information about the run that holds the key.
-pub(crate) fn reject_for(
+/// Builds the response for a rejection, with what is known about the run that has or had the request's key.
+pub(crate) fn reject_with_other_run(
     shared: &Shared,
     rejection: &Rejection,
     info: RequestInfo,
-    other: OtherRun<'_>,
+    other_run: OtherRun<'_>,
 ) -> Response<OwnBody> {
     shared.warnings.of_rejected_delivery(&shared.rules, rejection);
     shared.warnings.of_rejected_form(rejection, info.is_plain_http);
-    let mut response = shared.rejection_response(rejection, info, other);
-    let has_run = matches!(rejection, Rejection::NotCommitted | Rejection::TimedOut);
-    response.extensions_mut().insert(if has_run { Outcome::Interrupted } else { Outcome::NothingDone });
+    let mut response = shared.rejection_response(rejection, info, other_run);
+
+    // An outer idempotency layer must not store the rejection. The `Outcome` tells it whether the handler has run.
+    let has_handler_run = matches!(rejection, Rejection::NotCommitted | Rejection::TimedOut);
+    response.extensions_mut().insert(if has_handler_run { Outcome::Interrupted } else { Outcome::NothingDone });
     observe::set_outcome(observe::Outcome::Refused(rejection.name()));
+
+    // A response to HEAD only states the length of its body. An HTTP/2 server would send the body, and break the
+    // stream.
     if info.is_head {
-        // The length of the body that is not sent. An HTTP/2 server would send the body and break the stream.
         let length = mem::take(response.body_mut()).len();
         response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
     }
