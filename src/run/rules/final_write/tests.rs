@@ -16,11 +16,14 @@ const KINDS: [ResponseKind; 5] = [
     ResponseKind::RetryableError,
     ResponseKind::NoResponse,
 ];
-const MODES: [ModeFacts; 4] = [
+const MODES: [ModeFacts; 7] = [
     ModeFacts::Plain(ReleaseLoss::Nothing),
+    ModeFacts::Plain(ReleaseLoss::StepKey),
     ModeFacts::Plain(ReleaseLoss::EarlierRuns),
     ModeFacts::Resumable { abandoning_blocks_key: false, has_late_call: false },
+    ModeFacts::Resumable { abandoning_blocks_key: false, has_late_call: true },
     ModeFacts::Resumable { abandoning_blocks_key: true, has_late_call: false },
+    ModeFacts::Resumable { abandoning_blocks_key: true, has_late_call: true },
 ];
 const EFFECTS: [Effects; 6] =
     [Effects::None, Effects::Finished, Effects::StepInDoubt, Effects::Failed, Effects::CommitInDoubt, Effects::Misused];
@@ -75,6 +78,10 @@ fn resumable_cases() -> impl Iterator<Item = Case> {
 
 fn is_resumable(facts: &RunFacts) -> bool {
     matches!(facts.mode, ModeFacts::Resumable { .. })
+}
+
+fn would_lose_step_key(facts: &RunFacts) -> bool {
+    matches!(facts.mode, ModeFacts::Plain(ReleaseLoss::StepKey))
 }
 
 fn is_retried(kind: ResponseKind) -> bool {
@@ -171,10 +178,63 @@ fn no_response_of_half_done_resumable_work_is_final_after_a_failure() {
 
 #[test]
 fn only_a_first_run_without_effects_frees_its_key() {
-    for (kind, facts) in plain_cases() {
+    for (kind, facts) in plain_cases().filter(|(_, facts)| !would_lose_step_key(facts)) {
         let final_write = choose_conclusion(release(kind), facts).final_write;
         let is_first_run = matches!(facts.mode, ModeFacts::Plain(ReleaseLoss::Nothing));
         assert_eq!(matches!(final_write, FinalWrite::Release), is_first_run && facts.effects == Effects::None);
+    }
+}
+
+#[test]
+fn a_release_that_would_change_the_step_keys_of_a_retry_abandons_the_record_instead() {
+    for (kind, facts) in every_case().filter(|(_, facts)| would_lose_step_key(facts)) {
+        let conclusion = choose_conclusion(release(kind), facts);
+        if kind == ResponseKind::RetryableError {
+            assert!(matches!(conclusion.final_write, FinalWrite::Abandon), "{facts:?}");
+            assert_eq!(conclusion.client_response, ClientResponse::Original, "{facts:?}");
+        } else {
+            let is_released = matches!(conclusion.final_write, FinalWrite::Release);
+            assert_eq!(is_released, facts.effects == Effects::None, "{kind:?} with {facts:?}");
+        }
+    }
+}
+
+#[test]
+fn a_success_is_withheld_if_its_commit_has_failed_in_a_task() {
+    let after_failed_commit = |has_late_call| RunFacts {
+        mode: ModeFacts::Resumable { abandoning_blocks_key: false, has_late_call },
+        effects: Effects::None,
+        restriction: Restriction::Everything,
+        history: StepHistory::Empty,
+        has_pending_writes: false,
+        may_have_unseen_steps: false,
+    };
+
+    let in_handler = choose_conclusion(complete(ResponseKind::Success), after_failed_commit(false));
+    assert!(matches!(in_handler.final_write, FinalWrite::Release));
+    assert_eq!(in_handler.client_response, ClientResponse::Original);
+
+    let in_task = choose_conclusion(complete(ResponseKind::Success), after_failed_commit(true));
+    assert!(matches!(in_task.final_write, FinalWrite::Release));
+    assert_eq!(in_task.client_response, ClientResponse::NotCommitted);
+}
+
+#[test]
+fn a_late_call_only_withholds_a_response_that_was_to_be_stored_and_is_released() {
+    for (kind, late) in every_case().filter(|(_, facts)| facts.mode.has_late_call()) {
+        let abandoning_blocks_key = late.mode.abandoning_blocks_key();
+        let timely = RunFacts { mode: ModeFacts::Resumable { abandoning_blocks_key, has_late_call: false }, ..late };
+
+        for report in [release, abandon, complete] {
+            let after_late_call = choose_conclusion(report(kind), late);
+            let otherwise = choose_conclusion(report(kind), timely);
+            assert_eq!(discriminant(&after_late_call.final_write), discriminant(&otherwise.final_write));
+
+            let is_discarded =
+                report(kind).final_write.stores_response() && matches!(otherwise.final_write, FinalWrite::Release);
+            let expected = if is_discarded { ClientResponse::NotCommitted } else { otherwise.client_response };
+            assert_eq!(after_late_call.client_response, expected, "{kind:?} with {late:?}");
+        }
     }
 }
 
@@ -212,7 +272,7 @@ fn a_run_without_a_response_releases_only_untouched_resumable_work_that_would_be
 fn a_guard_against_reruns_changes_nothing_for_a_run_with_a_response() {
     let responses = every_case().filter(|(kind, _)| *kind != ResponseKind::NoResponse);
     for (kind, guarded) in responses.filter(|(_, facts)| facts.mode.abandoning_blocks_key()) {
-        let mode = ModeFacts::Resumable { abandoning_blocks_key: false, has_late_call: false };
+        let mode = ModeFacts::Resumable { abandoning_blocks_key: false, has_late_call: guarded.mode.has_late_call() };
         let unguarded = RunFacts { mode, ..guarded };
 
         for report in [release, abandon, complete] {
