@@ -96,7 +96,7 @@ impl Rules {
 
         let progress = run.progress().await;
         let default = self.default_for_trailers(grpc::status(head, trailers), progress);
-        let final_write = self.resolve_outcome(&mut merged_head, default).write_unless_stored()?;
+        let final_write = write_unless_stored(self.resolve_outcome(&mut merged_head, default))?;
         Some(WorkReport::new(final_write, response_kind(head, trailers)))
     }
 
@@ -125,7 +125,7 @@ impl Rules {
     /// Returns the report for a response, or `None` if the response is to be stored.
     fn report_unless_stored(&self, head: &mut response::Parts, progress: Progress) -> Option<WorkReport> {
         let default = self.default_for_head(head, progress);
-        let final_write = self.resolve_outcome(head, default).write_unless_stored()?;
+        let final_write = write_unless_stored(self.resolve_outcome(head, default))?;
         Some(WorkReport::new(final_write, response_kind(head, None)))
     }
 
@@ -147,6 +147,7 @@ impl Rules {
         outcome
     }
 
+    /// Returns the outcome of a response for which neither the handler nor the outcome function has chosen one.
     fn default_for_head(&self, head: &response::Parts, progress: Progress) -> Outcome {
         let status = self.status(head);
         let default = self.default_for_status(status, progress);
@@ -240,6 +241,15 @@ impl Rules {
     /// only the handler can know that it did nothing.
     fn sender_retries_after(&self, status: StatusCode) -> bool {
         !self.protocol.final_statuses.contains(status)
+    }
+}
+
+/// Returns the final write that an outcome asks for, or `None` if it asks to store the response.
+fn write_unless_stored(outcome: Outcome) -> Option<FinalWrite> {
+    match outcome {
+        Outcome::Done => None,
+        Outcome::NothingDone => Some(FinalWrite::Release),
+        Outcome::Interrupted => Some(FinalWrite::Abandon),
     }
 }
 
