@@ -138,11 +138,13 @@ fn relax_for_stream(restriction: Restriction, run: &RunContext, report: &WorkRep
     }
 }
 
+/// Compares what the work has really done with what the recovery scan would conclude from its record.
 fn step_history(run: &RunContext, journal: Option<&Journal>) -> StepHistory {
     let record_looks_half_done = journal.is_some_and(Journal::looks_half_done);
     match (run.is_half_done(journal), record_looks_half_done) {
         (false, false) => StepHistory::Empty,
         (false, true) => StepHistory::IntentOnly,
+        // The record shows each side effect that the journal knows of, so this work is only assumed to have one.
         (true, false) => StepHistory::Unread,
         (true, true) if journal.is_some_and(Journal::has_unsaved_choice) => StepHistory::HalfDoneWithUnsavedChoice,
         (true, true) => StepHistory::HalfDone,

@@ -1,8 +1,9 @@
 //! Chooses the warnings about the steps that an ending run has not accounted for.
 //!
-//! An [unresolved step](../../../ARCHITECTURE.md#glossary) usually points to a bug in the handler, such as a swallowed
-//! error or a renamed step. The warning names that step, and says whether the response was stored. `conclusion` chooses
-//! the warnings while the run's state is locked, and logs them afterwards.
+//! A handler may return a final response despite an [unresolved step](../../../ARCHITECTURE.md#glossary), for example
+//! because it has swallowed an error, or because the step was renamed. The warning names that step, and says whether
+//! the response was stored. `conclusion` chooses the warnings while the run's state is locked, and logs them
+//! afterwards.
 
 use crate::{
     observe::Event,

@@ -84,6 +84,7 @@ fn encode_journal(run: &RunContext) -> Option<StoredResponse> {
     let has_transaction = run.has_begun_transaction();
     let mut journal = run.journal();
     if has_transaction {
+        // Work that has used its transaction counts as having continued after any step that has just failed.
         journal.go_on();
     }
     journal.list_receipts();

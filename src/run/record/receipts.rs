@@ -29,7 +29,8 @@ pub(in crate::run) fn merge_receipts(run: &RunContext, receipts: &[StoredRespons
 
 /// Rules out the commits in doubt that have not happened, and never will.
 ///
-/// A commit stays in doubt if it has happened, because the work has seen it fail, or if the store cannot tell.
+/// A commit stays in doubt if the store cannot tell. One that has happened stays in doubt too, because the work
+/// believes that it has failed.
 pub(in crate::run) async fn resolve_commits(run: &RunContext) {
     let _paused = run.pause_writes().await;
     let commits = run.journal().commits_in_doubt();

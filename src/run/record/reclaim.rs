@@ -92,7 +92,10 @@ pub(in crate::run) async fn reclaim(run: &RunContext, unused_claim: Option<Token
 
         // A recovery and a handler may take different paths, so neither reclaims a record that the other has owned.
         let involves_recovery = engine.role.is_recovery() || engine.policy.is_left_to_recovery(record.steps.as_ref());
-        if involves_recovery || would_ignore_step(run, &record).await? || !try_follow_other_owner(run) {
+        if involves_recovery || would_ignore_step(run, &record).await? {
+            return Ok(Reclaimed::Impossible);
+        }
+        if !try_begin_replacing_other_run(run) {
             return Ok(Reclaimed::Impossible);
         }
         claim.replaces = Some(record.token);
@@ -120,7 +123,9 @@ async fn would_ignore_step(run: &RunContext, record: &Record) -> Result<bool, St
 }
 
 /// Notes that this run is about to replace the claim of another run. Returns `false` if it must not.
-fn try_follow_other_owner(run: &RunContext) -> bool {
+///
+/// The check and the note share one hold of the lock, so the run cannot decide how it ends in between.
+fn try_begin_replacing_other_run(run: &RunContext) -> bool {
     let mut state = run.state();
 
     // A run that has done nothing has no response to save, and a retry of resumable work produces the same response.
@@ -133,6 +138,7 @@ fn try_follow_other_owner(run: &RunContext) -> bool {
     true
 }
 
+/// Returns whether this run's steps could contradict or erase what another run has done to the record.
 fn may_conflict_with_other_run(journal: &Journal) -> bool {
     // The other run may have committed a transaction that this run reports as failed.
     journal.has_declined_commit()

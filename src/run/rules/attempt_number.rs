@@ -1,6 +1,6 @@
 //! The number of an attempt, which the store assigns when a claim acquires its record.
 //!
-//! A caller has no number before that, and never gets one if it is rejected or its claim fails.
+//! A caller has no number before that. A duplicate never gets one, and neither does a caller whose claims all fail.
 
 use std::num::NonZeroU32;
 

@@ -54,6 +54,8 @@ pub(crate) enum ResponseKind {
     /// The work is done.
     Success,
     /// The work has failed for good, and has said so itself, as a handler does with `Outcome::Done`.
+    ///
+    /// Any response of a `recover` function or of an `OnAbandoned::ask` callback has this kind, even a success.
     ExplicitError,
     /// The work has failed for good, judging by the status alone.
     NonRetryableError,
@@ -80,7 +82,9 @@ pub(in crate::run) struct RunFacts {
 /// A run's mode, with the facts that matter only in that mode.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::run) enum ModeFacts {
+    /// Any code may have had a side effect.
     Plain(ReleaseLoss),
+    /// Only steps and commits can have had a side effect.
     Resumable {
         /// Whether an abandoned record would block retries until an operator or a callback decides.
         abandoning_blocks_key: bool,
@@ -93,8 +97,8 @@ pub(in crate::run) enum ModeFacts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::run) enum ReleaseLoss {
     Nothing,
-    /// The key of an unresolved step. It derives from a keyed fingerprint, which the retry would compute anew, perhaps
-    /// after a rotation of the encryption keys.
+    /// The key that an unresolved step has sent to its service. That key derives from a keyed fingerprint, which the
+    /// retry would compute anew, perhaps after a rotation of the encryption keys.
     StepKey,
     /// The only trace of the interrupted runs before this one.
     EarlierRuns,
@@ -140,7 +144,7 @@ pub(in crate::run) enum Restriction {
 /// What the steps and commits of all attempts amount to, and how much of that the record shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::run) enum StepHistory {
-    /// No step or commit can have had a side effect, and the record shows none.
+    /// No step can have had a side effect, no commit is known to have succeeded, and the record shows neither.
     Empty,
     /// No call was sent, but the record may have the intent of one. Until the final write, the recovery scan would take
     /// the work for partially completed.
@@ -202,7 +206,7 @@ fn conclude_plain(report: WorkReport, facts: RunFacts, release_loss: ReleaseLoss
     let may_store = may_store(&report, facts);
     let is_release_safe = match release_loss {
         ReleaseLoss::Nothing => true,
-        // Only a retry would call the step again.
+        // Only after a retryable error does a retry follow, which would call the step again under another key.
         ReleaseLoss::StepKey => kind != ResponseKind::RetryableError,
         ReleaseLoss::EarlierRuns => false,
     };

@@ -3,7 +3,8 @@
 //! [`ActiveRuns`] has two jobs. It counts the runs, so that a shutdown can *drain* them, which means to wait until they
 //! have ended. And it keeps a table of the runs by record, through which the
 //! [leases](../../../ARCHITECTURE.md#glossary) are renewed, and through which a claim finds an owner in this process. A
-//! run is in both for as long as its [`RunGuard`] exists.
+//! run is counted from just before its claim, enters the table after that claim, and leaves both when its
+//! [`RunGuard`] is dropped.
 
 use std::{
     fmt,

@@ -81,6 +81,7 @@ impl CopyList {
     /// Empties the list, and returns each copy that is not `excluded`. A record that is listed twice is returned once.
     fn take_except(&mut self, mut excluded: HashSet<(RecordId, Token)>) -> Vec<NestedCopy> {
         let mut copies = mem::take(&mut self.copies);
+        // `insert` returns `false` for an excluded copy, and excludes each other copy after its first occurrence.
         copies.retain(|copy| excluded.insert(copy.identity()));
         copies
     }

@@ -114,6 +114,7 @@ impl WorkStatus {
         self.end_mark
     }
 
+    /// Returns the end mark of a run that stores no response. Work that has returned normally asks for a rerun.
     fn end_mark_after(&self, response_kind: ResponseKind) -> Option<EndMark> {
         if response_kind == ResponseKind::NoResponse {
             // A timeout cancels the handler, but not the call that it was waiting for. So only a panic leaves a mark.
