@@ -1,12 +1,16 @@
-//! Task-locals that identify the steps and runs enclosing the code being polled.
+//! The task-locals that tell code which [steps and runs](../../../ARCHITECTURE.md#glossary) it is nested in.
+//!
+//! A closure may make further calls, or start a nested `Once`, and passes nothing to them that shows where they are.
+//! So [`work`](super::work) sets [`ENCLOSING`] while it polls a closure, and `run::lifecycle::supervision` sets the
+//! other two task-locals while it polls a run. A spawned task inherits none of them.
 
-use std::{iter::successors, sync::Arc};
+use std::sync::Arc;
 
 use crate::run::state::context::RunContext;
 
 tokio::task_local! {
-    /// The innermost step that is being polled.
-    pub(super) static ENCLOSING: Arc<Enclosing>;
+    /// The innermost step, commit or decision whose work is being polled.
+    pub(super) static ENCLOSING: Arc<EnclosingCall>;
 
     /// The innermost resumable run that is being polled.
     pub(in crate::run) static RESUMABLE: Arc<RunContext>;
@@ -15,31 +19,46 @@ tokio::task_local! {
     pub(in crate::run) static TRACKED: Option<Arc<RunContext>>;
 }
 
-/// A step, as the steps within it see it.
-pub(super) struct Enclosing {
+/// What the calls inside a step, a commit or a decision need to know about that enclosing call.
+pub(super) struct EnclosingCall {
     pub(super) run: Arc<RunContext>,
     pub(super) name_hash: String,
-    /// Whether this is an item. The steps inside an item are omitted together with it.
+    /// Whether this call is an item or is inside one. The calls inside an item are omitted together with it.
     pub(super) is_item: bool,
-    /// Whether it or a step around it is a receipt, whose transaction the steps within it may use.
-    pub(super) is_in_receipt: bool,
-    /// Whether this is a step whose side effect can happen at any time, or a decision inside such a step.
-    pub(super) is_in_call: bool,
-    /// Whether it is a transaction in which no step may begin.
-    pub(super) refuses_steps: bool,
-    /// The next step around it, which may belong to another run.
+    /// Whether the work runs inside a commit, whose transaction it may use. That is this call, or any call around it.
+    pub(super) is_in_commit: bool,
+    /// Whether the work runs inside a step, because this call is a step, or a decision inside a step.
+    pub(super) is_in_step: bool,
+    pub(super) inner_calls: InnerCalls,
+    /// The call around this one, which may belong to another run.
     pub(super) outer: Option<Arc<Self>>,
 }
 
-impl Enclosing {
-    /// Returns the innermost step of this run.
-    pub(super) fn of(run: &Arc<RunContext>) -> Option<Arc<Self>> {
-        let innermost = ENCLOSING.try_with(Arc::clone).ok();
-        successors(innermost.as_ref(), |step| step.outer.as_ref()).find(|step| Arc::ptr_eq(&step.run, run)).cloned()
+/// Whether the work of a call may make further calls in the same run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum InnerCalls {
+    Allowed,
+    /// The work is a transaction, and a retry would skip a call inside it even after a rollback.
+    Forbidden,
+}
+
+impl EnclosingCall {
+    /// Returns the innermost call that is being polled, whichever run it belongs to.
+    pub(super) fn innermost() -> Option<Arc<Self>> {
+        ENCLOSING.try_with(Arc::clone).ok()
+    }
+
+    /// Returns the innermost call of `run` that is being polled.
+    pub(super) fn innermost_of(run: &Arc<RunContext>) -> Option<Arc<Self>> {
+        let mut call = Self::innermost()?;
+        while !Arc::ptr_eq(&call.run, run) {
+            call = Arc::clone(call.outer.as_ref()?);
+        }
+        Some(call)
     }
 }
 
-/// Identifies the innermost step of this run, if there is one.
+/// Returns the name hash of the innermost step, commit or decision of `run` that is being polled.
 pub(in crate::run) fn enclosing_step(run: &Arc<RunContext>) -> Option<String> {
-    Enclosing::of(run).map(|step| step.name_hash.clone())
+    EnclosingCall::innermost_of(run).map(|call| call.name_hash.clone())
 }

@@ -1,4 +1,10 @@
-//! Polls and drops a step's work inside the step's task-local scope.
+//! Runs the user's closure for a [step, a commit or a decision](../../../ARCHITECTURE.md#glossary).
+//!
+//! The closure's future is called the *work*. Two types accompany it:
+//!
+//! * A [`WorkGuard`] tells the journal when the work has ended, even if the work is cancelled or panics.
+//! * [`Scoped`] polls the work in its [`Scope`], so that the calls inside the work know what encloses them, and so that
+//!   the engine notices which transaction the work uses.
 
 use std::{
     pin::Pin,
@@ -6,28 +12,122 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use super::enclosing::{ENCLOSING, Enclosing};
-use crate::{run::state::transaction_watch::Watch, store::monitor::Use};
+use super::{
+    call::Call,
+    enclosing::{ENCLOSING, EnclosingCall, InnerCalls},
+};
+use crate::{
+    run::{
+        rules::step_error::{Failure, StepError},
+        state::transaction_watch::{Part, Watch},
+    },
+    store::{
+        monitor::Use,
+        steps::{Flag, name_hash},
+    },
+};
 
-/// The context in which a step's work is polled.
-pub(super) struct Scope<'a> {
-    /// Lets the steps within the work know that this one encloses them.
-    pub(super) enclosing: Arc<Enclosing>,
-    /// Tracks the work's use of a transaction. A decision has no watch.
-    pub(super) watch: Option<Watch<'a>>,
+/// Marks the work of a call as running in the journal, until this guard is dropped.
+///
+/// The work counts as cancelled, and its outcome as unknown, unless it was [marked as returned](Self::mark_returned).
+pub(super) struct WorkGuard<'a> {
+    pub(super) call: &'a Call<'a>,
+    has_returned: bool,
 }
 
-/// Polls and drops the work within its scope. Its output also says which transaction the work has used.
+/// The context in which the work of a call is polled.
+pub(super) struct Scope<'a> {
+    /// The value of [`ENCLOSING`] for the work.
+    enclosing: Arc<EnclosingCall>,
+    /// Notices which transaction the work uses. A decision has no watch.
+    watch: Option<Watch<'a>>,
+}
+
+/// A future that polls the work of a call inside its [`Scope`], and drops it there too.
 pub(super) struct Scoped<'a, F> {
-    /// Boxed, because each enclosing future would otherwise contain a copy. It is `Some` until the drop.
+    /// The work is boxed, because each enclosing future would otherwise contain a copy. It is `Some` until the drop.
     work: Option<Pin<Box<F>>>,
     scope: Scope<'a>,
 }
 
-/// A value of any type, which is only dropped.
-trait Erased {}
+/// The output of [`Scoped`].
+pub(super) struct WorkOutput<T> {
+    /// What the work has returned.
+    pub(super) result: T,
+    /// Which transaction the work has used.
+    pub(super) transaction_use: Use,
+}
 
-impl<T> Erased for T {}
+impl<'a> WorkGuard<'a> {
+    /// Creates the guard for a call whose work the journal has just marked as running.
+    pub(super) fn new(call: &'a Call<'a>) -> Self {
+        Self { call, has_returned: false }
+    }
+
+    /// Makes the work count as returned when this guard is dropped.
+    pub(super) fn mark_returned(&mut self) {
+        self.has_returned = true;
+    }
+
+    /// Makes the work count as cancelled when this guard is dropped, because its outcome is not known yet.
+    pub(super) fn mark_in_doubt(&mut self) {
+        self.has_returned = false;
+    }
+
+    /// Ends the work, and then ends its call with the error that the work has returned.
+    pub(super) fn pass_on<E>(mut self, error: E) -> StepError<E> {
+        let call = self.call;
+        self.mark_returned();
+        drop(self);
+        call.pass_on(error)
+    }
+
+    /// Ends the work, and then ends its call with a failure of the engine.
+    pub(super) fn fail<E>(self, failure: Failure) -> StepError<E> {
+        let call = self.call;
+        drop(self);
+        call.fail(failure)
+    }
+}
+
+impl Drop for WorkGuard<'_> {
+    fn drop(&mut self) {
+        let Call { run, name, .. } = self.call;
+        let has_begun_transaction = run.has_begun_transaction();
+
+        let mut journal = run.journal();
+        // Without the flag, it would look as if the run had begun its transaction in reaction to this call's failure.
+        if has_begun_transaction && !journal.is_finished(name) {
+            journal.flag(name, Flag::Concurrent);
+        }
+        journal.end(name, self.has_returned);
+    }
+}
+
+impl<'a> Call<'a> {
+    /// Starts to watch which transaction the work of this call uses.
+    pub(super) fn watch(&self, part: Part) -> Watch<'a> {
+        Watch::new(part, self.run.monitor.as_ref())
+    }
+
+    /// Creates the scope for the work of this call.
+    pub(super) fn scope(&self, watch: Option<Watch<'a>>, inner_calls: InnerCalls) -> Scope<'a> {
+        let outer = EnclosingCall::innermost();
+        let is_in_commit = outer.as_ref().is_some_and(|outer| outer.is_in_commit);
+        let is_decision_in_step = self.is_decision() && self.is_in_step;
+
+        let enclosing = EnclosingCall {
+            run: Arc::clone(self.run),
+            name_hash: name_hash(self.name),
+            is_item: self.called.is_item,
+            is_in_commit: self.is_commit() || is_in_commit,
+            is_in_step: self.is_step() || is_decision_in_step,
+            inner_calls,
+            outer,
+        };
+        Scope { enclosing: Arc::new(enclosing), watch }
+    }
+}
 
 impl<'a, F> Scoped<'a, F> {
     pub(super) fn new(work: Pin<Box<F>>, scope: Scope<'a>) -> Self {
@@ -36,7 +136,7 @@ impl<'a, F> Scoped<'a, F> {
 }
 
 impl<F: Future> Future for Scoped<'_, F> {
-    type Output = (F::Output, Use);
+    type Output = WorkOutput<F::Output>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let Self { work: Some(work), scope } = self.get_mut() else { unreachable!("only the drop takes the work") };
@@ -47,32 +147,49 @@ impl<F: Future> Future for Scoped<'_, F> {
 impl<F> Drop for Scoped<'_, F> {
     fn drop(&mut self) {
         if let Some(work) = self.work.take() {
-            self.scope.drop_within(work);
+            self.scope.drop_inside(work);
         }
     }
 }
 
+// These methods take trait objects, so that applications do not compile them again for each closure.
 impl Scope<'_> {
-    fn poll<T>(&mut self, mut work: Pin<&mut (dyn Future<Output = T> + '_)>, cx: &mut Context<'_>) -> Poll<(T, Use)> {
+    /// Polls the work once inside this scope.
+    fn poll<T>(
+        &mut self,
+        mut work: Pin<&mut (dyn Future<Output = T> + '_)>,
+        cx: &mut Context<'_>,
+    ) -> Poll<WorkOutput<T>> {
         let mut poll = Poll::Pending;
         self.enter(&mut || poll = work.as_mut().poll(cx));
-        Poll::Ready((ready!(poll), self.used()))
+
+        let result = ready!(poll);
+        Poll::Ready(WorkOutput { result, transaction_use: self.finish_watch() })
     }
 
-    fn enter(&mut self, poll: &mut dyn FnMut()) {
-        let mut poll = || ENCLOSING.sync_scope(Arc::clone(&self.enclosing), &mut *poll);
+    /// Calls `poll_work` with [`ENCLOSING`] set, and under the watch if there is one.
+    fn enter(&mut self, poll_work: &mut dyn FnMut()) {
+        let mut poll_enclosed = || ENCLOSING.sync_scope(Arc::clone(&self.enclosing), &mut *poll_work);
         match &mut self.watch {
-            Some(watch) => watch.poll(&mut poll),
-            None => poll(),
+            Some(watch) => watch.poll(&mut poll_enclosed),
+            None => poll_enclosed(),
         }
     }
 
-    fn used(&self) -> Use {
+    fn finish_watch(&self) -> Use {
         self.watch.as_ref().map_or(Use::None, Watch::finish)
     }
 
-    fn drop_within(&self, work: Pin<Box<dyn Erased + '_>>) {
-        // Tokio drops a future inside its scope. `sync_scope` would panic while thread-locals are being destroyed.
-        drop(ENCLOSING.scope(Arc::clone(&self.enclosing), async move { drop(work) }));
+    /// Drops the work with [`ENCLOSING`] set, because a destructor may start a nested run, which belongs to this call.
+    fn drop_inside(&self, work: Pin<Box<dyn Erased + '_>>) {
+        // `sync_scope` would panic while thread-locals are being destroyed. So the work moves into a future that is
+        // never polled, and that Tokio drops inside its scope.
+        let holder = ENCLOSING.scope(Arc::clone(&self.enclosing), async move { drop(work) });
+        drop(holder);
     }
 }
+
+/// A value of any type, which can only be dropped.
+trait Erased {}
+
+impl<T> Erased for T {}
