@@ -1,8 +1,9 @@
 //! The task-locals that tell code which [steps and runs](../../../ARCHITECTURE.md#glossary) it is nested in.
 //!
-//! A closure may make further calls, or start a nested `Once`, and passes nothing to them that shows where they are.
-//! So [`work`](super::work) sets [`ENCLOSING`] while it polls a closure, and `run::lifecycle::supervision` sets the
-//! other two task-locals while it polls a run. A spawned task inherits none of them.
+//! The closure of a step may call further steps, or start a nested `Once`. Those get no argument that names the step or
+//! the run around them. So [`work`](super::work) sets [`ENCLOSING`] while it polls a closure, and
+//! `run::lifecycle::supervision` sets the other two task-locals while it polls a run. A spawned task inherits none of
+//! them.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ tokio::task_local! {
     /// The innermost resumable run that is being polled.
     pub(in crate::run) static RESUMABLE: Arc<RunContext>;
 
-    /// The innermost run that is being polled and tracks partially completed work, whether or not it is resumable.
+    /// The innermost run that is being polled, whether or not it is resumable.
     pub(in crate::run) static TRACKED: Option<Arc<RunContext>>;
 }
 
@@ -25,9 +26,9 @@ pub(super) struct EnclosingCall {
     pub(super) name_hash: String,
     /// Whether this call is an item or is inside one. The calls inside an item are omitted together with it.
     pub(super) is_item: bool,
-    /// Whether the work runs inside a commit, whose transaction it may use. That is this call, or any call around it.
+    /// Whether this call or any call around it is a commit, whose transaction the work may use.
     pub(super) is_in_commit: bool,
-    /// Whether the work runs inside a step, because this call is a step, or a decision inside a step.
+    /// Whether this call is a step, or a decision inside a step.
     pub(super) is_in_step: bool,
     pub(super) inner_calls: InnerCalls,
     /// The call around this one, which may belong to another run.

@@ -69,8 +69,8 @@ impl<'a> WorkGuard<'a> {
         self.has_returned = true;
     }
 
-    /// Makes the work count as cancelled when this guard is dropped, because its outcome is not known yet.
-    pub(super) fn mark_in_doubt(&mut self) {
+    /// Makes the work count as cancelled when this guard is dropped, even if it was marked as returned before.
+    pub(super) fn mark_outcome_unknown(&mut self) {
         self.has_returned = false;
     }
 
@@ -180,7 +180,7 @@ impl Scope<'_> {
         self.watch.as_ref().map_or(Use::None, Watch::finish)
     }
 
-    /// Drops the work with [`ENCLOSING`] set, because a destructor may start a nested run, which belongs to this call.
+    /// Drops the work with [`ENCLOSING`] set, as it is while the work is polled.
     fn drop_inside(&self, work: Pin<Box<dyn Erased + '_>>) {
         // `sync_scope` would panic while thread-locals are being destroyed. So the work moves into a future that is
         // never polled, and that Tokio drops inside its scope.
