@@ -1,6 +1,12 @@
-//! The layer as a utoipa modifier, which documents its header and rejections in OpenAPI.
+//! Describes the layer in an OpenAPI document, as a utoipa modifier.
+//!
+//! Each operation that the layer [guards](../../../ARCHITECTURE.md#glossary) gets three additions: the header for the
+//! key, the header that marks a replay, and the layer's rejections. The rejections are built by the same code that
+//! responds to requests, so the document follows the layer's profile, preset and `rejection_response` function.
+//!
+//! Nothing that the application has documented is removed.
 
-use std::{collections::BTreeMap, mem};
+use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 use http::{HeaderName, Method, Response as HttpResponse, StatusCode, header};
@@ -16,23 +22,36 @@ use utoipa::{
 };
 
 use crate::{
+    key::KeySyntax,
     layer::{
         IdempotencyLayer,
         config::{rules::Rules, shared::Shared},
         outcome::Outcome,
+        response::rejection::{OtherRun, RequestInfo},
     },
     reject::Rejection,
     response::REPLAYED,
     run::OnOutage,
 };
 
-/// The name of the schema for our problem documents.
-const PROBLEM: &str = "IdempotencyProblem";
+/// The name of the schema for the layer's problem documents.
+const PROBLEM_SCHEMA: &str = "IdempotencyProblem";
 
-const PROBLEM_TYPE: &str = "application/problem+json";
+const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
 
-/// The start of the description of our responses. It marks an operation that is already documented.
-const MARK: &str = "Idempotency:\n";
+/// The heading above the layer's rejections in the description of a response. It also shows that an operation is
+/// already documented.
+const REJECTIONS_HEADING: &str = "Idempotency:\n";
+
+/// The retentions, in whole hours, that the description of the key header mentions.
+const MENTIONED_HOURS: Range<u64> = 1..10_000;
+
+const SECONDS_PER_HOUR: u64 = 60 * 60;
+
+const UUID_PATTERN: &str = "[0-9A-Fa-f]{8}(-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}";
+
+/// The descriptions of the layer's rejections by status, such as `409`. Several rejections can share a status.
+type RejectionsByStatus = BTreeMap<String, Response>;
 
 /// Adds the layer to an OpenAPI document. Each guarded operation, by default each POST and PATCH, gets:
 ///
@@ -76,32 +95,29 @@ const MARK: &str = "Idempotency:\n";
 impl<S> Modify for IdempotencyLayer<S> {
     fn modify(&self, api: &mut OpenApi) {
         let rules = &self.shared.rules;
-        let rejections = rejections(&self.shared);
+        let rejections = describe_rejections(&self.shared);
         let mut components = api.components.take().unwrap_or_default();
-        let mut documented = false;
-        for item in api.paths.paths.values_mut() {
-            let common = item.parameters.clone().unwrap_or_default();
+
+        let mut has_changed_operation = false;
+        for path in api.paths.paths.values_mut() {
+            let path_parameters = path.parameters.clone().unwrap_or_default();
             for method in &rules.methods {
-                let Some(operation) = operation(item, method) else { continue };
-                let is_ours =
-                    |response: &RefOr<Response>| matches!(response, RefOr::T(own) if own.description.contains(MARK));
-                if operation.responses.responses.values().any(is_ours) {
+                let Some(operation) = operation_mut(path, method) else { continue };
+                if is_documented(operation) {
                     continue;
                 }
-                documented = true;
-                let parameters = operation.parameters.get_or_insert_default();
-                if rules.is_key_in_header()
-                    && !common.iter().chain(&*parameters).any(|other| carries_key(other, rules, &components))
-                {
-                    parameters.push(RefOr::T(parameter(&self.shared)));
-                }
-                mark_replays(operation, rules, &components);
+
+                add_key_parameter(operation, &path_parameters, &self.shared, &components);
+                // The rejections come last, because they are never replayed and must not get the replay header.
+                add_replay_header(operation, rules, &components);
                 add_rejections(operation, &rejections, rules, &components);
+                has_changed_operation = true;
             }
         }
-        let has_problems = rejections.values().any(|rejection| rejection.content.contains_key(PROBLEM_TYPE));
-        if documented && has_problems {
-            components.schemas.entry(PROBLEM.to_owned()).or_insert_with(problem);
+
+        let refers_to_problem = rejections.values().any(|rejection| rejection.content.contains_key(PROBLEM_MEDIA_TYPE));
+        if has_changed_operation && refers_to_problem {
+            components.schemas.entry(PROBLEM_SCHEMA.to_owned()).or_insert_with(problem_schema);
         }
         if components != Components::default() {
             api.components = Some(components);
@@ -110,241 +126,325 @@ impl<S> Modify for IdempotencyLayer<S> {
 }
 
 /// Returns the operation for a method, if the path has one.
-fn operation<'a>(item: &'a mut PathItem, method: &Method) -> Option<&'a mut Operation> {
+fn operation_mut<'a>(path: &'a mut PathItem, method: &Method) -> Option<&'a mut Operation> {
     match method.as_str() {
-        "GET" => item.get.as_mut(),
-        "PUT" => item.put.as_mut(),
-        "POST" => item.post.as_mut(),
-        "DELETE" => item.delete.as_mut(),
-        "OPTIONS" => item.options.as_mut(),
-        "HEAD" => item.head.as_mut(),
-        "PATCH" => item.patch.as_mut(),
-        "TRACE" => item.trace.as_mut(),
-        "QUERY" => item.query.as_mut(),
-        other => item.additional_operations.get_mut(other),
+        "GET" => path.get.as_mut(),
+        "PUT" => path.put.as_mut(),
+        "POST" => path.post.as_mut(),
+        "DELETE" => path.delete.as_mut(),
+        "OPTIONS" => path.options.as_mut(),
+        "HEAD" => path.head.as_mut(),
+        "PATCH" => path.patch.as_mut(),
+        "TRACE" => path.trace.as_mut(),
+        "QUERY" => path.query.as_mut(),
+        other => path.additional_operations.get_mut(other),
     }
 }
 
-/// Describes the header that carries the key, or the first one if there are several. There is no example, because a
-/// form would fill it in and send the same key every time.
-fn parameter(shared: &Shared) -> Parameter {
+/// Returns whether an earlier call of `modify` has already added the layer's rejections to an operation.
+fn is_documented(operation: &Operation) -> bool {
+    operation.responses.responses.values().any(|response| match response {
+        RefOr::T(response) => response.description.contains(REJECTIONS_HEADING),
+        RefOr::Ref(_) => false,
+    })
+}
+
+/// Adds the key header to an operation, unless the key is elsewhere, or the operation or its path already has it.
+fn add_key_parameter(
+    operation: &mut Operation,
+    path_parameters: &[RefOr<Parameter>],
+    shared: &Shared,
+    components: &Components,
+) {
     let rules = &shared.rules;
-    let kept = match shared.engine.policy.retention.as_secs() / 3600 {
-        hours @ 1..10_000 => format!(" for {hours} hours"),
-        _ => String::new(),
-    };
+    let parameters = operation.parameters.get_or_insert_default();
+
+    let mut existing = path_parameters.iter().chain(parameters.iter());
+    let has_key_header = existing.any(|parameter| is_key_header(parameter, rules, components));
+    if rules.is_key_in_header() && !has_key_header {
+        parameters.push(RefOr::T(key_parameter(shared)));
+    }
+}
+
+/// Returns whether a parameter, or the component that it refers to, is one of the layer's key headers.
+fn is_key_header(parameter: &RefOr<Parameter>, rules: &Rules, components: &Components) -> bool {
+    let Some(parameter) = resolve(parameter, &components.parameters) else { return false };
+    parameter.parameter_in == ParameterIn::Header
+        && rules.key_headers.iter().any(|name| parameter.name.eq_ignore_ascii_case(name.as_str()))
+}
+
+/// Describes the header that carries the key, or the first such header if the layer has several.
+///
+/// The parameter has no example, because a form would fill it in and send the same key every time.
+fn key_parameter(shared: &Shared) -> Parameter {
+    let rules = &shared.rules;
+    let hours = shared.engine.policy.retention.as_secs() / SECONDS_PER_HOUR;
+    let retention = if MENTIONED_HOURS.contains(&hours) { format!(" for {hours} hours") } else { String::new() };
     let description = format!(
         "Makes the request safe to retry. Send a unique key, such as a UUID, with each new request, and the same key \
-         with every retry. The request is executed once, and retries get the first response{kept}."
+         with every retry. The request is executed once, and retries get the first response{retention}."
     );
-    let syntax = rules.key_syntax;
-    let text = if syntax.uuid_only { "[0-9A-Fa-f]{8}(-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}" } else { ".+" };
-    let (pattern, quotes) = if syntax.quoted_only {
-        (Some(format!("^\"{text}\"$")), 2)
-    } else {
-        (syntax.uuid_only.then(|| format!("^({text}|\"{text}\")$")), 0)
-    };
-    let key =
-        ObjectBuilder::new().schema_type(Type::String).max_length(Some(syntax.max_length + quotes)).pattern(pattern);
+
     ParameterBuilder::new()
         .name(title_case(&rules.key_headers[0]))
         .parameter_in(ParameterIn::Header)
         .required(if rules.require_key { Required::True } else { Required::False })
         .description(Some(description))
-        .schema(Some(key))
+        .schema(Some(key_schema(rules.key_syntax)))
         .build()
 }
 
-/// Returns whether a parameter is a header for the key. It may be a reference.
-fn carries_key(parameter: &RefOr<Parameter>, rules: &Rules, components: &Components) -> bool {
-    resolved(parameter, &components.parameters).is_some_and(|parameter| {
-        parameter.parameter_in == ParameterIn::Header
-            && rules.key_headers.iter().any(|name| parameter.name.eq_ignore_ascii_case(name.as_str()))
-    })
+/// Describes the values of the key header that the layer accepts.
+fn key_schema(syntax: KeySyntax) -> ObjectBuilder {
+    let schema = ObjectBuilder::new().schema_type(Type::String);
+
+    if syntax.quoted_only {
+        let key = if syntax.uuid_only { UUID_PATTERN } else { ".+" };
+        let length_with_quotes = syntax.max_length + 2;
+        schema.max_length(Some(length_with_quotes)).pattern(Some(format!("^\"{key}\"$")))
+    } else if syntax.uuid_only {
+        let bare_or_quoted = format!("^({UUID_PATTERN}|\"{UUID_PATTERN}\")$");
+        schema.max_length(Some(syntax.max_length)).pattern(Some(bare_or_quoted))
+    } else {
+        schema.max_length(Some(syntax.max_length))
+    }
 }
 
-/// Documents the header that marks a replay on the operation's own responses.
-fn mark_replays(operation: &mut Operation, rules: &Rules, components: &Components) {
-    let mut marker = Header::new(Object::with_type(Type::String));
-    marker.description = Some("`true` if this response was replayed and the request was not executed again".to_owned());
+/// Adds the header `Idempotent-Replayed` to each of an operation's responses that the layer can replay.
+fn add_replay_header(operation: &mut Operation, rules: &Rules, components: &Components) {
+    let mut header = Header::new(Object::with_type(Type::String));
+    header.description = Some("`true` if this response was replayed and the request was not executed again".to_owned());
+
     for (status, response) in &mut operation.responses.responses {
+        // A component is copied, because operations that the layer does not guard may refer to it too.
         if may_be_replayed(status, rules)
-            && let Some(mut own) = resolved(response, &components.responses).cloned()
+            && let Some(mut copy) = resolve(response, &components.responses).cloned()
         {
-            add_header(&mut own, title_case(&REPLAYED), &marker);
-            *response = RefOr::T(own);
+            add_header(&mut copy, title_case(&REPLAYED), &header);
+            *response = RefOr::T(copy);
         }
     }
 }
 
-/// Returns whether a response with this status can be stored and replayed. A range such as `2XX` always can. So can any
-/// status if the user has set a function for outcomes, because it looks at more than the status.
+/// Returns whether a response with this status can be stored and replayed.
 fn may_be_replayed(status: &str, rules: &Rules) -> bool {
-    let (Ok(status), None) = (status.parse::<StatusCode>(), &rules.outcome) else { return true };
-    let mut response = HttpResponse::new(());
-    *response.status_mut() = status;
-    Outcome::of(&response.into_parts().0) == Outcome::Done && rules.protocol.final_statuses.contains(status)
+    // The user's outcome function looks at more than the status, so it may store any response.
+    if rules.outcome.is_some() {
+        return true;
+    }
+    // A range such as `2XX`, or `default`, stands for many statuses.
+    let Ok(status) = status.parse::<StatusCode>() else { return true };
+
+    let (mut head, ()) = HttpResponse::new(()).into_parts();
+    head.status = status;
+    Outcome::of(&head) == Outcome::Done && rules.protocol.final_statuses.contains(status)
 }
 
-/// Creates the layer's own responses by status, exactly as clients get them.
-fn rejections(shared: &Shared) -> BTreeMap<String, Response> {
-    let rules = &shared.rules;
-    let mut rejections = BTreeMap::<_, Response>::new();
-    for rejection in Rejection::examples(rules.request_limit) {
-        if may_happen(&rejection, shared) {
-            let response = shared.rejection_response(&rejection, Default::default(), Default::default());
-            let documented = rejections.entry(response.status().as_str().to_owned()).or_default();
-            describe(documented, &response, &rejection);
+/// Describes each rejection that the layer can send, exactly as clients get it.
+fn describe_rejections(shared: &Shared) -> RejectionsByStatus {
+    let mut rejections = RejectionsByStatus::new();
+    for rejection in Rejection::examples(shared.rules.request_limit) {
+        if !can_occur(&rejection, shared) {
+            continue;
         }
+
+        let sent = shared.rejection_response(&rejection, RequestInfo::default(), OtherRun::default());
+        let described = rejections.entry(sent.status().as_str().to_owned()).or_default();
+        if described.description.is_empty() {
+            described.description.push_str(REJECTIONS_HEADING);
+        }
+        described.description.push_str(&format!("\n* {rejection}"));
+        describe_headers(described, &sent);
+        describe_body(described, &sent, &rejection);
     }
     rejections
 }
 
-fn describe(documented: &mut Response, response: &HttpResponse<Bytes>, rejection: &Rejection) {
-    if documented.description.is_empty() {
-        documented.description.push_str(MARK);
+/// Returns whether a layer with this configuration can send a rejection.
+fn can_occur(rejection: &Rejection, shared: &Shared) -> bool {
+    let rules = &shared.rules;
+    let policy = &shared.engine.policy;
+    let is_webhook = rules.protocol.deliveries.is_some();
+
+    match rejection {
+        Rejection::KeyMissing => rules.require_key,
+        Rejection::BadSignature => is_webhook,
+        Rejection::NotReplayable { .. } | Rejection::Mismatch => !is_webhook,
+        Rejection::UnknownCaller => !is_webhook && rules.scope.is_some(),
+        Rejection::OutcomeUnknown => !policy.retries.reruns(),
+        Rejection::StoreFull => policy.outage == OnOutage::Refuse,
+        Rejection::TooManyRuns => policy.max_runs.is_some(),
+        Rejection::TimedOut => policy.run_timeout.is_some(),
+        // Only the application knows the statuses of its custom rejections.
+        Rejection::Custom { .. } => false,
+        // Any handler may use steps or receipts.
+        Rejection::NotCommitted => true,
+        // Even a layer that fails open sends this. If the store has reported another run and then fails, the request
+        // must not run concurrently with that run.
+        Rejection::StoreUnavailable => true,
+        Rejection::KeyMalformed(_)
+        | Rejection::BodyTooLarge { .. }
+        | Rejection::BodyIncomplete
+        | Rejection::InFlight
+        | Rejection::StoreRejected
+        | Rejection::RecordDamaged => true,
     }
-    documented.description.push_str(&format!("\n* {rejection}"));
-    // OpenAPI ignores `Content-Type` here, because the media type is part of the content.
-    for (name, value) in response.headers().iter().filter(|(name, _)| **name != header::CONTENT_TYPE) {
+}
+
+/// Adds the headers of a rejection that the layer has `sent` to the description of its status.
+fn describe_headers(described: &mut Response, sent: &HttpResponse<Bytes>) {
+    for (name, value) in sent.headers() {
+        // OpenAPI ignores `Content-Type` among the headers, because the media type is part of the content.
+        if name == header::CONTENT_TYPE {
+            continue;
+        }
+
         let is_number = value.to_str().is_ok_and(|value| value.parse::<u64>().is_ok());
-        let kind = if is_number { Type::Integer } else { Type::String };
-        add_header(documented, title_case(name), &Header::new(Object::with_type(kind)));
+        let value_type = if is_number { Type::Integer } else { Type::String };
+        add_header(described, title_case(name), &Header::new(Object::with_type(value_type)));
     }
-    let media_type = response.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let Some(media_type) = media_type.filter(|_| !response.body().is_empty()) else { return };
-    let content = documented.content.entry(media_type.to_owned()).or_insert_with(|| {
-        let is_problem = media_type == PROBLEM_TYPE;
-        RefOr::T(Content::new(is_problem.then(|| Ref::from_schema_name(PROBLEM))))
-    });
-    if let (RefOr::T(content), Ok(value)) = (content, serde_json::from_slice::<Value>(response.body())) {
-        let example = ExampleBuilder::new().summary(rejection.title()).value(Some(value)).build();
+}
+
+/// Adds the media type of a rejection that the layer has `sent` to the description of its status. A JSON body is also
+/// added as an example.
+fn describe_body(described: &mut Response, sent: &HttpResponse<Bytes>, rejection: &Rejection) {
+    if sent.body().is_empty() {
+        return;
+    }
+    let Some(media_type) = sent.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()) else {
+        return;
+    };
+
+    // The layer knows only the schema of its problem documents.
+    let schema = if media_type == PROBLEM_MEDIA_TYPE { Some(Ref::from_schema_name(PROBLEM_SCHEMA)) } else { None };
+    let content = described.content.entry(media_type.to_owned()).or_insert_with(|| RefOr::T(Content::new(schema)));
+
+    if let RefOr::T(content) = content
+        && let Ok(json) = serde_json::from_slice::<Value>(sent.body())
+    {
+        let example = ExampleBuilder::new().summary(rejection.title()).value(Some(json)).build();
         content.examples.insert(rejection.name().to_owned(), RefOr::T(example));
     }
 }
 
 /// Describes a problem document (RFC 9457).
-fn problem() -> RefOr<Schema> {
-    let members =
-        [("type", Type::String), ("title", Type::String), ("status", Type::Integer), ("detail", Type::String)];
-    let problem = ObjectBuilder::new().schema_type(Type::Object);
-    let with = |problem: ObjectBuilder, (name, kind)| problem.property(name, Object::with_type(kind));
-    RefOr::T(members.into_iter().fold(problem, with).into())
+fn problem_schema() -> RefOr<Schema> {
+    let problem = ObjectBuilder::new()
+        .schema_type(Type::Object)
+        .property("type", Object::with_type(Type::String))
+        .property("title", Object::with_type(Type::String))
+        .property("status", Object::with_type(Type::Integer))
+        .property("detail", Object::with_type(Type::String));
+    RefOr::T(problem.into())
 }
 
-/// Returns whether a rejection can occur with this configuration.
-fn may_happen(rejection: &Rejection, shared: &Shared) -> bool {
-    let rules = &shared.rules;
-    let engine = &shared.engine;
-    let is_delivery = rules.protocol.deliveries.is_some();
-    match rejection {
-        Rejection::KeyMissing => rules.require_key,
-        Rejection::BadSignature => is_delivery,
-        Rejection::NotReplayable { .. } | Rejection::Mismatch | Rejection::UnknownCaller if is_delivery => false,
-        // Only the application knows its statuses.
-        Rejection::Custom { .. } => false,
-        Rejection::UnknownCaller => rules.scope.is_some(),
-        Rejection::OutcomeUnknown => !engine.policy.retries.reruns(),
-        Rejection::StoreFull => engine.policy.outage == OnOutage::Refuse,
-        Rejection::TooManyRuns => engine.policy.max_runs.is_some(),
-        Rejection::TimedOut => engine.policy.run_timeout.is_some(),
-        // Any handler may use steps or receipts.
-        Rejection::NotCommitted => true,
-        Rejection::KeyMalformed(_)
-        | Rejection::BodyTooLarge { .. }
-        | Rejection::StoreRejected
-        | Rejection::BodyIncomplete
-        | Rejection::Mismatch
-        | Rejection::InFlight
-        | Rejection::NotReplayable { .. }
-        // This can happen even when failing open: if the store has reported another run and then fails, the request
-        // must not run concurrently with that run.
-        | Rejection::StoreUnavailable
-        | Rejection::RecordDamaged => true,
-    }
-}
-
-/// Adds the layer's own responses to those that the operation already documents.
-fn add_rejections(
-    operation: &mut Operation,
-    rejections: &BTreeMap<String, Response>,
-    rules: &Rules,
-    components: &Components,
-) {
+/// Adds the layer's rejections to the responses that an operation already documents.
+fn add_rejections(operation: &mut Operation, rejections: &RejectionsByStatus, rules: &Rules, components: &Components) {
     for (status, rejection) in rejections {
-        let Some(own) = operation.responses.responses.get(status) else {
-            let mut added = rejection.clone();
-            // An explicit status overrides its range and `default`, which describe the application's own errors.
-            if let Some(general) = general_response(operation, status, components) {
-                add_content(&mut added, general);
-                // A preset's own format does not follow the application's schema.
-                if rules.rejection_response.is_some() {
-                    add_schemas(&mut added, general);
-                }
+        let response = match operation.responses.responses.get(status) {
+            Some(existing) => {
+                // A response in another document cannot be changed.
+                let Some(existing) = resolve(existing, &components.responses) else { continue };
+                merge_with_existing(rejection, existing)
             }
-            operation.responses.responses.insert(status.clone(), RefOr::T(added));
-            continue;
+            None => match fallback_response(operation, status, components) {
+                Some(fallback) => merge_with_fallback(rejection, fallback, rules),
+                None => rejection.clone(),
+            },
         };
-        // A response in another document cannot be changed.
-        let Some(mut own) = resolved(own, &components.responses).cloned() else { continue };
-        own.description = format!("{}\n\n{}", own.description, rejection.description);
-        for (name, header) in &rejection.headers {
-            if let RefOr::T(header) = header {
-                add_header(&mut own, name.clone(), header);
-            }
-        }
-        add_content(&mut own, rejection);
-        operation.responses.responses.insert(status.clone(), RefOr::T(own));
+        operation.responses.responses.insert(status.clone(), RefOr::T(response));
     }
 }
 
-/// Returns the response that describes a status which the operation does not list: that of its range, or the default.
-fn general_response<'a>(operation: &'a Operation, status: &str, components: &'a Components) -> Option<&'a Response> {
+/// Returns the application's response for a status, extended by the layer's rejections with that status.
+fn merge_with_existing(rejection: &Response, existing: &Response) -> Response {
+    let mut merged = existing.clone();
+    merged.description = format!("{}\n\n{}", existing.description, rejection.description);
+
+    for (name, header) in &rejection.headers {
+        if let RefOr::T(header) = header {
+            add_header(&mut merged, name.clone(), header);
+        }
+    }
+    add_missing_content(&mut merged, rejection);
+    merged
+}
+
+/// Returns the response that applies to a status which an operation does not list: that of its range, or `default`.
+fn fallback_response<'a>(operation: &'a Operation, status: &str, components: &'a Components) -> Option<&'a Response> {
     let responses = &operation.responses.responses;
     let range = format!("{}XX", &status[..1]);
-    resolved(responses.get(&range).or_else(|| responses.get("default"))?, &components.responses)
+    let fallback = responses.get(&range).or_else(|| responses.get("default"))?;
+    resolve(fallback, &components.responses)
 }
 
-/// Adds the media types of another response, except those that this response already has.
-fn add_content(response: &mut Response, other: &Response) {
-    for (media_type, content) in &other.content {
-        response.content.entry(media_type.clone()).or_insert_with(|| content.clone());
+/// Returns the layer's rejections with one status, extended by the content of that status's range or `default`.
+///
+/// In OpenAPI, an explicit status overrides its range and `default`. Without their content, the new status would hide
+/// the application's own errors.
+fn merge_with_fallback(rejection: &Response, fallback: &Response, rules: &Rules) -> Response {
+    let mut merged = rejection.clone();
+    add_missing_content(&mut merged, fallback);
+
+    // Only a body from `rejection_response` follows the application's schema. A preset has a format of its own.
+    if rules.rejection_response.is_some() {
+        add_missing_schemas(&mut merged, fallback);
+    }
+    merged
+}
+
+/// Copies each media type of `source` that `target` does not have yet.
+fn add_missing_content(target: &mut Response, source: &Response) {
+    for (media_type, content) in &source.content {
+        target.content.entry(media_type.clone()).or_insert_with(|| content.clone());
     }
 }
 
-/// Fills in missing schemas from another response. The layer knows none for the bodies of `rejection_response`.
-fn add_schemas(response: &mut Response, other: &Response) {
-    for (media_type, content) in &mut response.content {
-        if let (RefOr::T(own), Some(RefOr::T(other))) = (content, other.content.get(media_type)) {
-            own.schema = own.schema.take().or_else(|| other.schema.clone());
+/// Gives each media type of `target` that has no schema the one that `source` has for the same media type.
+fn add_missing_schemas(target: &mut Response, source: &Response) {
+    for (media_type, content) in &mut target.content {
+        if let RefOr::T(content) = content
+            && content.schema.is_none()
+            && let Some(RefOr::T(source_content)) = source.content.get(media_type)
+        {
+            content.schema = source_content.schema.clone();
         }
     }
 }
 
 /// Adds a header, unless the response already has one with this name, ignoring case.
-fn add_header(own: &mut Response, name: String, header: &Header) {
-    if !own.headers.keys().any(|other| other.eq_ignore_ascii_case(&name)) {
-        own.headers.insert(name, RefOr::T(header.clone()));
+fn add_header(response: &mut Response, name: String, header: &Header) {
+    let has_header = response.headers.keys().any(|existing| existing.eq_ignore_ascii_case(&name));
+    if !has_header {
+        response.headers.insert(name, RefOr::T(header.clone()));
     }
 }
 
-/// Follows references to components. Returns `None` if they lead to another document, to nothing, or around a loop.
-fn resolved<'a, T>(mut item: &'a RefOr<T>, components: &'a BTreeMap<String, RefOr<T>>) -> Option<&'a T> {
+/// Follows references of the form `#/components/KIND/NAME` to the item that they stand for.
+///
+/// Returns `None` if the references lead to another document, to nothing, or around a loop.
+fn resolve<'a, T>(mut item: &'a RefOr<T>, components: &'a BTreeMap<String, RefOr<T>>) -> Option<&'a T> {
+    // A chain without a loop visits each component at most once.
     for _ in 0..=components.len() {
         let reference = match item {
             RefOr::T(item) => return Some(item),
-            RefOr::Ref(reference) => reference.ref_location.strip_prefix("#/components/")?,
+            RefOr::Ref(reference) => reference,
         };
-        item = components.get(reference.split_once('/')?.1)?;
+        let path = reference.ref_location.strip_prefix("#/components/")?;
+        let (_kind, name) = path.split_once('/')?;
+        item = components.get(name)?;
     }
     None
 }
 
-/// Writes a header name in its usual form, such as `Idempotency-Key`.
+/// Returns a header name in its usual spelling, such as `Idempotency-Key`.
 fn title_case(name: &HeaderName) -> String {
-    let mut before = '-';
-    let capital = |letter| if mem::replace(&mut before, letter) == '-' { letter.to_ascii_uppercase() } else { letter };
-    name.as_str().chars().map(capital).collect()
+    let mut title = String::new();
+    for letter in name.as_str().chars() {
+        let starts_word = title.is_empty() || title.ends_with('-');
+        title.push(if starts_word { letter.to_ascii_uppercase() } else { letter });
+    }
+    title
 }
 
 #[cfg(all(test, feature = "memory"))]

@@ -1,6 +1,8 @@
-//! Stores and replays actix-web errors.
+//! Stores and replays the errors of actix-web.
 //!
-//! An error is replayed as an error, so outer middleware that hides error messages also hides them in replays.
+//! An error is replayed as an error, so outer middleware that hides error messages also hides them in replays. The
+//! store can only keep a response. So `exchange` marks an error's response with its [`ErrorOrigin`], and `serve` turns
+//! a stored response with that mark back into an error.
 
 use std::fmt;
 
@@ -16,74 +18,105 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, header::CONTENT_TYPE};
 use super::convert::{from_actix, status_to_actix, to_actix};
 use crate::layer::outcome::Outcome;
 
-/// In a stored response, the [`Origin`] of its error. This middleware sends it to no client.
-static ORIGIN: HeaderName = HeaderName::from_static("idempotent-error");
+/// The internal header that holds the [`ErrorOrigin`] of a stored response. This middleware sends it to no client.
+///
+/// The header's name and values are stored data, so they must not change.
+static ORIGIN_HEADER: HeaderName = HeaderName::from_static("idempotent-error");
 
 /// How the inner service has reported an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
-    /// In a response, as handlers and extractors do.
+pub(super) enum ErrorOrigin {
+    /// The error was attached to a response, as the errors of handlers and extractors are.
     Response,
-    /// As an `Err`, as middleware can.
+    /// The service has returned `Err`, as middleware can.
     Service,
 }
 
-impl Origin {
+impl ErrorOrigin {
+    /// Marks a response as that of an error with this origin.
     pub(super) fn mark(self, headers: &mut HeaderMap) {
         let value = match self {
             Self::Response => "response",
             Self::Service => "service",
         };
-        headers.insert(&ORIGIN, HeaderValue::from_static(value));
+        headers.insert(&ORIGIN_HEADER, HeaderValue::from_static(value));
     }
 
-    /// Removes the mark, and returns what it says.
+    /// Removes the mark from a response, and returns its origin. Returns `None` if the response has no mark.
     pub(super) fn take(headers: &mut HeaderMap) -> Option<Self> {
-        headers.remove(&ORIGIN).map(|value| if value == "service" { Self::Service } else { Self::Response })
+        let value = headers.remove(&ORIGIN_HEADER)?;
+        Some(if value == "service" { Self::Service } else { Self::Response })
     }
 
-    /// Returns a replay in the way in which the first response was returned.
+    /// Reports a stored response as an error, in the same way as the inner service reported the original.
     pub(super) fn replay(self, response: Response<Bytes>) -> Result<HttpResponse, Error> {
+        let error = Replayed(response);
         match self {
-            Self::Response => Ok(HttpResponse::from_error(Replayed(response))),
-            Self::Service => Err(Replayed(response).into()),
+            Self::Response => Ok(HttpResponse::from_error(error)),
+            Self::Service => Err(error.into()),
         }
     }
 }
 
-/// Converts an `Err` from inner middleware into the response that actix-web will send, so the layer can classify it
-/// like any other. Also returns the error, for outer middleware. Fails if the error has to interrupt the run.
-pub(super) fn as_response(error: Error) -> Result<(Response<Bytes>, Error), Error> {
+/// An `Err` of inner middleware, together with the response that actix-web will send for it.
+pub(super) struct ConvertedError {
+    /// The response, which the layer classifies and stores like any other.
+    pub(super) response: Response<Bytes>,
+    /// The error, which outer middleware gets.
+    pub(super) error: Error,
+}
+
+/// Creates the response for an `Err` of inner middleware.
+///
+/// Fails with the error if it has to interrupt the run, because its body is a stream or its status is misleading.
+pub(super) fn convert_error(error: Error) -> Result<ConvertedError, Error> {
     let (head, body) = error.error_response().into_parts();
     let data = match body.try_into_bytes() {
         Ok(data) => data,
-        Err(stream) => return Err(restore(error, head.set_body(stream))),
+        Err(stream) => return Err(restore_response(error, head.set_body(stream))),
     };
+
     let mut response = from_actix(&head, data.clone());
-    Origin::Service.mark(response.headers_mut());
-    let status = head.status();
-    let error = restore(error, head.set_body(BoxBody::new(data)));
-    match status {
-        // A redirect to a login page would count as a success, and commit the transaction.
-        status if status.as_u16() < 400 => Err(error),
-        // Timeouts use this status too, so it does not show that the handler did nothing.
-        StatusCode::SERVICE_UNAVAILABLE if response.extensions().get::<Outcome>().is_none() => Err(error),
-        _ => Ok((response, error)),
+    ErrorOrigin::Service.mark(response.headers_mut());
+    let error = restore_response(error, head.set_body(BoxBody::new(data)));
+
+    if has_misleading_status(&response) {
+        return Err(error);
     }
+    Ok(ConvertedError { response, error })
 }
 
-/// Returns an error that still has this response, because `InternalError::from_response` yields its response only once.
-/// Other errors are returned unchanged, because outer middleware may inspect their type.
-fn restore(error: Error, taken: HttpResponse) -> Error {
-    let shape = |response: &HttpResponse| (response.status(), response.headers().len(), response.body().size());
-    if shape(&error.error_response()) == shape(&taken) {
-        error
-    } else {
-        InternalError::from_response(error, taken).into()
+/// Returns whether the layer would draw a wrong conclusion from the status of an error's response.
+fn has_misleading_status(response: &Response<Bytes>) -> bool {
+    let status = response.status();
+    // A redirect to a login page would count as a success, and commit the transaction.
+    if status < http::StatusCode::BAD_REQUEST {
+        return true;
     }
+
+    // A 503 would release the key. But timeouts use that status too, so it does not show that the handler did nothing.
+    let has_outcome = response.extensions().get::<Outcome>().is_some();
+    status == http::StatusCode::SERVICE_UNAVAILABLE && !has_outcome
 }
 
-/// Stands in for an error of which only the response was stored.
+/// Returns an error whose response is `taken`, which the caller has got from `error`.
+///
+/// Most errors create their response anew for each call. They are returned unchanged, because outer middleware may
+/// inspect their type. But `InternalError::from_response` yields its response only once, and an empty 500 after that,
+/// so such an error is wrapped in a new one.
+fn restore_response(error: Error, taken: HttpResponse) -> Error {
+    let still_has_response = look_alike(&error.error_response(), &taken);
+    if still_has_response { error } else { InternalError::from_response(error, taken).into() }
+}
+
+/// Returns whether two responses have the same status, number of headers and size.
+fn look_alike(first: &HttpResponse, second: &HttpResponse) -> bool {
+    first.status() == second.status()
+        && first.headers().len() == second.headers().len()
+        && first.body().size() == second.body().size()
+}
+
+/// An error that stands in for the original in a replay, because only the original's response was stored.
 struct Replayed(Response<Bytes>);
 
 impl ResponseError for Replayed {
@@ -96,13 +129,15 @@ impl ResponseError for Replayed {
     }
 }
 
-/// By default the body of an error is its text. Any other body is left out, because texts are logged.
+/// Writes the body if it is plain text, because actix-web sends the message of an error in that form by default. Any
+/// other body is left out, because the messages of errors are logged.
 impl fmt::Display for Replayed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0.headers().get(CONTENT_TYPE) {
-            Some(kind) if kind.as_bytes().starts_with(b"text/plain") => String::from_utf8_lossy(self.0.body()).fmt(f),
-            _ => self.0.status().fmt(f),
-        }
+        let Self(response) = self;
+        let media_type = response.headers().get(CONTENT_TYPE);
+        let is_plain_text = media_type.is_some_and(|media_type| media_type.as_bytes().starts_with(b"text/plain"));
+
+        if is_plain_text { String::from_utf8_lossy(response.body()).fmt(f) } else { response.status().fmt(f) }
     }
 }
 

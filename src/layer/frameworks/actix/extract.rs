@@ -1,8 +1,12 @@
-//! `Attempt` and transactions as extractors of actix-web, and their errors as responses.
+//! Lets actix-web handlers take an [`Attempt`] or a transaction as an argument, and return this crate's errors.
+//!
+//! The extractors read the `Attempt` that the layer has put into the request's extensions. The error responses come
+//! from `frameworks::errors`, so they are the same as in axum.
 
 use std::future::{Ready, ready};
 
 use actix_web::{FromRequest, HttpMessage, HttpRequest, HttpResponse, ResponseError, dev::Payload, http::StatusCode};
+use http::HeaderName;
 
 use super::convert::to_actix;
 use crate::{
@@ -16,7 +20,8 @@ impl FromRequest for Attempt {
     type Future = Ready<Result<Self, Unguarded>>;
 
     fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-        ready(attempt_or_unguarded(request.extensions().get(), |name| request.headers().contains_key(name.as_str())))
+        let has_header = |name: &HeaderName| request.headers().contains_key(name.as_str());
+        ready(attempt_or_unguarded(request.extensions().get::<Attempt>(), has_header))
     }
 }
 
@@ -43,18 +48,24 @@ impl<E: ResponseError> ResponseError for StepError<E> {
     fn error_response(&self) -> HttpResponse {
         match self {
             Self::Failed(error) => error.error_response(),
-            error => to_actix(error.interruption()),
+            error => to_actix(error.interrupted_response()),
         }
     }
 }
 
+/// The transaction as an extractor, and its errors as responses.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 mod sql {
+    use std::future::{Ready, ready};
+
+    use actix_web::{
+        FromRequest, HttpMessage, HttpRequest, HttpResponse, ResponseError, dev::Payload, http::StatusCode,
+    };
     use sqlx::Database;
 
-    use super::*;
     use crate::{
-        run::NoTransaction,
+        layer::frameworks::actix::convert::to_actix,
+        run::{Attempt, NoTransaction},
         store::sql::{SqlTransaction, TransactionError},
     };
 
@@ -64,7 +75,11 @@ mod sql {
         type Future = Ready<Result<Self, NoTransaction>>;
 
         fn from_request(request: &HttpRequest, _: &mut Payload) -> Self::Future {
-            ready(request.extensions().get().map_or(Err(NoTransaction), Attempt::transaction))
+            let transaction = match request.extensions().get::<Attempt>() {
+                Some(attempt) => attempt.transaction(),
+                None => Err(NoTransaction),
+            };
+            ready(transaction)
         }
     }
 

@@ -1,4 +1,8 @@
-//! Runs actix-web recovery functions, whose futures and responses are not `Send`.
+//! Runs the [recovery](../../../../ARCHITECTURE.md#glossary) function that the user has passed to `actix_recover_from`.
+//!
+//! The engine needs a future that is `Send`, but actix-web's futures and responses are not. So the function runs on a
+//! blocking thread with a `LocalSet`, and only its buffered response comes back. `layer::recovery::decision` then
+//! classifies that response.
 
 use std::pin::pin;
 
@@ -19,31 +23,49 @@ use crate::layer::recovery::decision::BufferedFuture;
 /// Creates the future of the user's function, on the thread that will poll it.
 type LocalWork = Box<dyn FnOnce() -> LocalBoxFuture<'static, Result<HttpResponse, Error>> + Send>;
 
-/// Runs the function on a thread of its own, and returns its whole response.
+/// The whole response of the user's function, or the reason why it has none.
+type BufferedResult = Result<Response<Bytes>, BoxError>;
+
+/// Runs a recovery function on a thread of its own, and returns its whole response.
+///
+/// Dropping the returned future also cancels the function, which must not continue after the recovery has lost its
+/// lease.
 pub(crate) fn run_locally(work: LocalWork) -> BufferedFuture {
     Box::pin(async move {
-        let (mut sender, response) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let runtime = Handle::current();
-        // The function's future ends with this one, so it does not continue after the recovery has lost its lease.
         spawn_blocking(move || {
-            runtime.block_on(LocalSet::new().run_until(async {
-                let work = async { buffer(work().await).await };
-                let response = match select(pin!(sender.closed()), pin!(work)).await {
-                    Either::Left(_) => return,
-                    Either::Right((response, _)) => response,
-                };
-                let _ = sender.send(response);
-            }));
+            let local_set = LocalSet::new();
+            runtime.block_on(local_set.run_until(run_unless_cancelled(work, sender)));
         });
-        Ok((response.await.map_err(|_| "the recovery function panicked")??, None))
+
+        let Ok(result) = receiver.await else { return Err("the recovery function panicked".into()) };
+        // The responses of actix-web have no trailers.
+        Ok((result?, None))
     })
 }
 
-async fn buffer(response: Result<HttpResponse, Error>) -> Result<Response<Bytes>, BoxError> {
-    let response = response.unwrap_or_else(HttpResponse::from_error);
-    if let Some(error) = response.error().filter(|_| response.status().is_server_error()) {
+/// Runs a recovery function, and sends its result. Stops early if the receiver is dropped.
+async fn run_unless_cancelled(work: LocalWork, mut sender: oneshot::Sender<BufferedResult>) {
+    let result = match select(pin!(sender.closed()), pin!(run_and_buffer(work))).await {
+        Either::Left(_cancelled) => return,
+        Either::Right((result, _)) => result,
+    };
+    let _ = sender.send(result);
+}
+
+/// Runs a recovery function, and reads the whole body of its response.
+async fn run_and_buffer(work: LocalWork) -> BufferedResult {
+    let response = work().await.unwrap_or_else(HttpResponse::from_error);
+
+    // An error with a 5xx fails the recovery, which logs the error's text. Any other error is an ordinary response.
+    if response.status().is_server_error()
+        && let Some(error) = response.error()
+    {
         return Err(error.to_string().into());
     }
+
     let (head, body) = response.into_parts();
-    Ok(from_actix(&head, to_bytes(body).await.map_err(|error| error.to_string())?))
+    let data = to_bytes(body).await.map_err(|error| error.to_string())?;
+    Ok(from_actix(&head, data))
 }

@@ -1,4 +1,9 @@
 //! Passes an actix-web request through `guard`, and converts the response back.
+//!
+//! `guard` works with the types of `http` 1, so it gets a copy of the request's head. Meanwhile, actix-web's own
+//! request stays in a [`HandlerCall`]. Two checks come before `guard`, because they exist only in actix-web: whether
+//! the server is shutting down, and the [scope](../../../../ARCHITECTURE.md#glossary) function that takes an
+//! `HttpRequest`.
 
 use std::{convert::identity, pin::pin, rc::Rc, sync::Arc};
 
@@ -11,16 +16,16 @@ use http::Response;
 use http_body_util::BodyExt;
 
 use super::{
-    body::{Download, Upload},
+    body::{Download, SendBody, Upload},
     convert,
-    errors::Origin,
-    exchange::{ActixExchange, FromHandler, Handler, InnerService, rejection_at_shutdown},
+    errors::ErrorOrigin,
+    exchange::{ActixExchange, FromHandler, HandlerCall, InnerService, reject_if_stopping},
 };
 use crate::{
     key::Scope,
     layer::{
         body::Body,
-        config::shared::Shared,
+        config::{rules::KeyEcho, shared::Shared},
         guard::{entry::Entry, guard},
         outcome::Outcome,
         request::{
@@ -48,46 +53,88 @@ pub(super) async fn serve(
     };
     let info = RequestInfo::of(&shared.rules, &head.method, &head.headers);
     let mut echo = shared.rules.echo(&head.headers);
-    if let Some(rejection) = rejection_at_shutdown(&shared, entry, info) {
-        return Ok(request.into_response(convert::to_actix(echo.add_to(rejection))));
+
+    if let Some(rejection) = reject_if_stopping(&shared, entry, info) {
+        let rejection = convert::to_actix(echo.add_to(rejection));
+        return Ok(request.into_response(rejection));
     }
+
     let upload = Upload::take(&mut request);
-    match caller(&shared, request.request(), entry).await {
+    match find_scope(&shared, request.request(), entry).await {
+        Ok(Some(scope)) => {
+            head.extensions.insert(CallerScope(scope));
+        }
         Ok(None) => {}
-        Ok(Some(scope)) => drop(head.extensions.insert(CallerScope(scope))),
         Err(error) => {
             observe::set_outcome(observe::Outcome::Refused(Rejection::UnknownCaller.name()));
             discard(&head, pin!(upload), shared.rules.request_limit).await;
-            let mut rejection = request.error_response(error);
-            convert::insert_headers(rejection.response_mut(), echo.add_to(Response::new(())).headers());
-            // Another idempotency layer around this one must not store it.
-            rejection.response_mut().extensions_mut().insert(Outcome::NothingDone);
-            return Ok(rejection);
+            return Ok(reject_caller(request, error, &mut echo));
         }
     }
-    // A run timeout drops the request with its handler. Keep a spare, because outer middleware only sees a response
-    // that has a request.
-    let spare = shared.engine.policy.run_timeout.map(|_| request.head().clone());
-    let handler =
-        Handler { shared: &shared, inner: &*inner, entry, request: Some(request).into(), result: None.into() };
+
+    let handler = HandlerCall::new(&shared, &*inner, entry, request);
     let exchange = Box::pin(ActixExchange::new(&handler, upload));
     let response = guard(Arc::clone(&shared), exchange, head, entry, must_finish).await?;
-    let mut response = echo.add_to(response.map(|content| Body::new(content, identity)));
-    let origin = Origin::take(response.headers_mut());
+
+    let response = response.map(|content| Body::new(content, identity));
+    into_service_response(echo.add_to(response), &handler).await
+}
+
+/// Calls the layer's scope function if it takes an actix-web request. `guard` calls every other kind.
+///
+/// Fails with the application's own error if its extractor rejects the caller.
+async fn find_scope(shared: &Shared, request: &HttpRequest, entry: Entry) -> Result<Option<Scope>, Error> {
+    match &shared.rules.scope {
+        Some(ScopeSource::ActixRequest(function)) => match entry {
+            Entry::Guarded => Ok((function.0)(request)),
+            // A request without a key needs no scope, and this kind of function checks no permission.
+            Entry::Checked => Ok(None),
+        },
+        Some(ScopeSource::ActixExtractor(extract)) => (extract.0)(request).await.map(Some),
+        Some(ScopeSource::Head(_) | ScopeSource::Async(_)) | None => Ok(None),
+    }
+}
+
+/// Responds with the error with which the scope's extractor has rejected a caller.
+fn reject_caller(request: ServiceRequest, error: Error, echo: &mut KeyEcho) -> ServiceResponse {
+    let mut rejection = request.error_response(error);
+
+    // `KeyEcho` can only add its headers to a response of `http` 1.
+    let echoed = echo.add_to(Response::new(()));
+    convert::insert_headers(rejection.response_mut(), echoed.headers());
+
+    // An outer idempotency layer would otherwise store the rejection, and replay it after the caller has logged in.
+    rejection.response_mut().extensions_mut().insert(Outcome::NothingDone);
+    rejection
+}
+
+/// Converts the response of `guard` to the result that outer middleware gets.
+async fn into_service_response(
+    mut response: Response<Body<SendBody>>,
+    handler: &HandlerCall<'_>,
+) -> Result<ServiceResponse, Error> {
+    let error_origin = ErrorOrigin::take(response.headers_mut());
     let is_from_handler = response.extensions().get::<FromHandler>().is_some();
     let is_formatted = response.extensions().get::<Formatted>().is_some();
-    let request = match handler.result.take() {
+
+    let request = match handler.take_result() {
+        // The original response is reused, because outer middleware may inspect its error and its extensions.
         Some(Ok(original)) if is_from_handler => {
             let (request, original) = original.into_parts();
-            return Ok(ServiceResponse::new(request, convert::overwrite(original, response.map(Download))));
+            let response = convert::overwrite(original, response.map(Download));
+            return Ok(ServiceResponse::new(request, response));
         }
+        // An `Err` of inner middleware is passed on, unless `rejection_response` has given it another format.
         Some(Err(error)) if is_from_handler && !is_formatted => return Err(error),
-        Some(Ok(replaced)) => Some(replaced.into_parts().0),
-        Some(Err(_)) | None => {
-            handler.request.take().or_else(|| spare.map(convert::stand_in)).map(|request| request.into_parts().0)
+        // In the remaining cases, the response is the layer's own, such as a replay or a rejection.
+        Some(Ok(replaced)) => {
+            let (request, _) = replaced.into_parts();
+            Some(request)
         }
+        Some(Err(_)) | None => handler.take_request(),
     };
-    let response = match origin {
+
+    let response = match error_origin {
         Some(origin) => {
             let (head, body) = response.into_parts();
             let data = body.collect().await.map_err(ErrorInternalServerError)?.to_bytes();
@@ -97,18 +144,8 @@ pub(super) async fn serve(
     };
     match request {
         Some(request) => Ok(ServiceResponse::new(request, response)),
-        // This replaces an `Err` of the inner service, which has dropped the request.
+        // Inner middleware has returned an `Err`, and dropped the request. Only an error can carry a response without
+        // its request.
         None => Err(InternalError::from_response(response.status(), response).into()),
-    }
-}
-
-/// Returns what a scope function for actix-web says about a request, or the application's rejection.
-async fn caller(shared: &Shared, request: &HttpRequest, entry: Entry) -> Result<Option<Scope>, Error> {
-    match &shared.rules.scope {
-        // This function checks no permission, and a request without a key needs no scope.
-        Some(ScopeSource::ActixRequest(_)) if entry == Entry::Checked => Ok(None),
-        Some(ScopeSource::ActixRequest(scope)) => Ok((scope.0)(request)),
-        Some(ScopeSource::ActixExtractor(scope)) => (scope.0)(request).await.map(Some),
-        _ => Ok(None),
     }
 }
