@@ -1,6 +1,9 @@
 //! The public methods of `IdempotencyLayer`, by subject.
 //!
-//! Rustdoc shows them in the order of these modules, and the blank lines keep rustfmt from sorting them.
+//! Most of them are setters, which only record an option. `config::resolve` then combines the options with the preset,
+//! the mode and the defaults. The methods in `operations` and `shutdown` call the engine instead.
+//!
+//! Rustdoc shows the methods in the order of these modules, and the blank lines keep rustfmt from sorting the modules.
 
 // What most services need.
 mod modes;

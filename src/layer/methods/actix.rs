@@ -1,4 +1,7 @@
-//! The layer's methods for actix-web: scopes, recovery and shutdown.
+//! The layer's methods for actix-web: [scopes](../../../ARCHITECTURE.md#glossary), recovery and shutdown.
+//!
+//! actix-web needs its own methods, because its requests and responses are not those of `http` 1, and its futures are
+//! not `Send`. The setters erase the types of the user's functions, which `layer::frameworks::actix` then calls.
 
 use std::{
     fmt::Display,
@@ -7,7 +10,6 @@ use std::{
 };
 
 use actix_web::{Error, FromRequest, HttpRequest, HttpResponse};
-use futures_util::future::FutureExt;
 use serde_core::de::DeserializeOwned;
 
 use crate::{
@@ -55,12 +57,18 @@ impl<S: Store> IdempotencyLayer<S> {
         E: FromRequest + 'static,
         Id: Display,
     {
+        // The future of each request has to own the function, which is not `Clone`.
         let scope = Arc::new(scope);
-        self.scope_source(ScopeSource::ActixExtractor(Function(Arc::new(move |request| {
-            let caller = E::extract(request);
+
+        let source = ScopeSource::ActixExtractor(Function(Arc::new(move |request| {
+            let extraction = E::extract(request);
             let scope = Arc::clone(&scope);
-            async move { Ok(Scope::new(scope(caller.await.map_err(Into::into)?).to_string())) }.boxed_local()
-        }))))
+            Box::pin(async move {
+                let caller = extraction.await.map_err(Into::into)?;
+                Ok(Scope::new(scope(caller).to_string()))
+            })
+        })));
+        self.scope_source(source)
     }
 
     /// Sets the [scope](Self::scope) with a function that reads actix-web's `HttpRequest`, including its extensions.
@@ -119,13 +127,16 @@ impl<S> IdempotencyLayer<S> {
         E: Into<Error>,
         F: Future<Output = Result<HttpResponse, E>>,
     {
-        self.add_recovery(from_decision(decision, move |attempt, decision| {
+        let recovery = from_decision(decision, move |attempt, decision| {
+            // The function's future is not `Send`, so `run_locally` creates it on the thread that polls it.
             run_locally(Box::new(move || {
-                Box::pin(
-                    async move { attempt.pass_to(|attempt| function(attempt, decision)).await.map_err(Into::into) },
-                )
+                Box::pin(async move {
+                    let result = attempt.pass_to(|attempt| function(attempt, decision)).await;
+                    result.map_err(Into::into)
+                })
             }))
-        }))
+        });
+        self.add_recovery(recovery)
     }
 }
 

@@ -1,4 +1,9 @@
-//! Graceful shutdown: stopping a server, and waiting for the runs that outlive its connections.
+//! Graceful shutdown: stops a server, and waits for the [runs](../../../ARCHITECTURE.md#glossary) that outlive their
+//! connections.
+//!
+//! A run continues after its client has disconnected, so a server cannot know when all handlers have finished. The
+//! engine counts the active runs, and these methods wait for that count to reach zero. A run that the exit interrupts
+//! looks like a crash, so late in a shutdown, the engine is also told to start no more.
 
 use std::{
     pin::{Pin, pin},
@@ -80,29 +85,41 @@ impl<S: Store> IdempotencyLayer<S> {
         Server: IntoFuture<IntoFuture = Serving>,
         Serving: Future<Output = Result<(), E>>,
     {
-        let (stop, stopped) = oneshot::channel::<()>();
-        let stopped = Box::pin(async { _ = stopped.await });
+        // The server's future for stopping has to be `Send` and `'static`, which `signal` need not be. So a channel
+        // stands between them, and closes when `signal` resolves.
+        let (stop_sender, stop_receiver) = oneshot::channel::<()>();
+        let stop = Box::pin(async {
+            let _ = stop_receiver.await;
+        });
         let signal = async move {
             signal.await;
-            drop(stop);
+            drop(stop_sender);
         };
-        self.serve_and_drain(server(stopped).into_future(), signal, limit)
+
+        self.serve_and_drain(server(stop).into_future(), signal, limit)
     }
 
-    /// Polls a server that starts to stop when `signal` resolves, and then divides `limit` between it and the runs.
+    /// Polls a server that starts to stop when `signal` resolves, and then divides `limit` between the server's
+    /// connections and the active runs. Returns the number of runs that have not finished.
     async fn serve_and_drain<E>(
         &self,
         server: impl Future<Output = Result<(), E>>,
         signal: impl Future<Output = ()>,
         limit: Duration,
     ) -> Result<usize, E> {
+        // An earlier shutdown may have left the engine closed to new runs.
         let active_runs = &self.shared.engine.active_runs;
         active_runs.open();
+
+        // The server may end during any of the waits below. `maybe_done` keeps its result, and can be polled again.
         let mut server = pin!(maybe_done(server));
         select(server.as_mut(), pin!(signal)).await;
-
         let stopped_at = Instant::now();
-        let _ = timeout(limit / 5 * 3, server.as_mut()).await;
+
+        // First, the open connections get three fifths of the limit.
+        let time_for_connections = limit / 5 * 3;
+        let _ = timeout(time_for_connections, server.as_mut()).await;
+
         // A server that has failed has not waited for its connections.
         let has_closed_connections = matches!(server.as_mut().output_mut(), Some(Ok(())));
         if !has_closed_connections {
@@ -110,17 +127,21 @@ impl<S: Store> IdempotencyLayer<S> {
             active_runs.close();
         }
 
+        // Then the runs get the rest. If there are any, the server keeps going, so their responses reach their clients.
         let time_left = limit.saturating_sub(stopped_at.elapsed());
         let time_for_responses = if active_runs.live() > 0 { time_left } else { Duration::ZERO };
-        let (runs, _) = join(self.drain(time_left), timeout(time_for_responses, server.as_mut())).await;
+        let (unfinished_runs, _) = join(self.drain(time_left), timeout(time_for_responses, server.as_mut())).await;
 
-        let served = server.take_output();
-        let has_connections = served.is_none();
-        if runs > 0 || has_connections {
-            observe::emit(&Event::ShutdownIncomplete { runs, has_connections });
+        let server_result = server.take_output();
+        let has_connections = server_result.is_none();
+        if unfinished_runs > 0 || has_connections {
+            observe::emit(&Event::ShutdownIncomplete { runs: unfinished_runs, has_connections });
         }
-        served.transpose()?;
-        Ok(runs)
+
+        match server_result {
+            Some(Err(error)) => Err(error),
+            Some(Ok(())) | None => Ok(unfinished_runs),
+        }
     }
 
     /// Waits until all runs of this layer and its clones have ended, and their responses are stored or their keys
