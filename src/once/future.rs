@@ -1,4 +1,7 @@
-//! The generic future of one `Once` call, which erases and restores the work's types.
+//! The future of one `Once` call, which erases the types of the user's work and restores them afterwards.
+//!
+//! Applications compile generic code again for each type of work, so this module is only a thin wrapper. It boxes the
+//! work's result and error as [`AnyValue`], and leaves everything else to `job`, which is not generic.
 
 use std::{
     fmt,
@@ -22,12 +25,14 @@ use crate::{
     store::RecordId,
 };
 
+/// Why the downcast of an [`AnyValue`] cannot fail.
 const SAME_TYPE: &str = "a job returns the values of its own work and its own decoder";
 
 /// The future returned by [`OnceKey::run`](crate::OnceKey::run).
 #[must_use = "the work does not run until you await this future"]
 pub struct OnceFuture<T: 'static, E: 'static> {
     running: Running,
+    /// The types to which the erased result and error are restored. The future owns neither.
     output: PhantomData<fn() -> (T, E)>,
 }
 
@@ -66,7 +71,8 @@ impl<T, E> OnceFuture<T, E> {
     /// # fn main() {}
     /// ```
     pub fn nothing_done_if(self, test: impl Fn(&E) -> bool + Send + Sync + 'static) -> Self {
-        self.running.nothing_done_if(Box::new(move |error| error.downcast_ref().is_some_and(&test)));
+        let erased_test = move |error: &AnyValue| error.downcast_ref::<E>().is_some_and(&test);
+        self.running.nothing_done_if(Box::new(erased_test));
         self
     }
 
@@ -79,6 +85,7 @@ impl<T, E> OnceFuture<T, E> {
         restore_types(self.running.await)
     }
 
+    /// Creates the future of a call that does `work`. If `id` is an error, the future rejects the call instead.
     pub(super) fn new<W, F>(
         engine: Arc<EngineHandle>,
         id: Result<RecordId, KeyError>,
@@ -115,6 +122,7 @@ impl<T, E> fmt::Debug for OnceFuture<T, E> {
     }
 }
 
+/// Boxes the result or the error of the user's work.
 fn erase_types<T: Send + 'static, E: Send + 'static>(result: Result<T, E>) -> Result<AnyValue, AnyValue> {
     match result {
         Ok(value) => Ok(Box::new(value)),
@@ -122,6 +130,7 @@ fn erase_types<T: Send + 'static, E: Send + 'static>(result: Result<T, E>) -> Re
     }
 }
 
+/// Unboxes the result or the error in the output of a job.
 fn restore_types<T: 'static, E: 'static>(
     output: Result<Ran<AnyValue>, DetailedError<AnyValue>>,
 ) -> Result<Ran<T>, DetailedError<E>> {

@@ -1,4 +1,8 @@
-//! Keeps the result of a nested `Once` call until the outer work has finished.
+//! Keeps the result of a nested `Once` call for as long as the work around it may need that result.
+//!
+//! Outer work can stay unfinished for longer than the [retention](../../ARCHITECTURE.md#glossary) of a nested key. If
+//! that key simply expired, the next attempt of the outer work would run it again. So a [`Keeper`] stores a copy of
+//! each nested result. `job` calls [`restore`] before the nested work starts, and [`end_nested`] to end its run.
 
 use crate::{
     reject::Rejection,
@@ -6,54 +10,75 @@ use crate::{
     run::{FinalWrite, Keeper, Nested, Reply, ResponseKind, Run, RunStatus, WorkReport},
 };
 
-/// Returns the key's stored result, if the reply shows that there is one.
+/// Completes the newly claimed record of a nested key from its copy, if an earlier attempt has left one.
+///
+/// Returns `Ok` if the work has to run. Otherwise this ends the run, and `Err` holds what the caller gets instead: the
+/// restored result, or a rejection if it is unknown whether the work has already run.
+pub(super) async fn restore(run: &mut Run, keeper: &Keeper, nested: Option<&Nested>) -> Result<(), Reply> {
+    let copy = match run.is_blank().await {
+        Ok(true) => keeper.find().await,
+        // The record has steps, so the work can resume from them.
+        Ok(false) => return Ok(()),
+        Err(error) => Err(error),
+    };
+
+    let rejection = match copy {
+        Ok(Some(result)) => {
+            let report = WorkReport::new(FinalWrite::Complete(result.clone()), ResponseKind::Success);
+            end_nested(run, report, keeper).await?;
+            return Err(reply_with(result));
+        }
+        Ok(None) => {
+            // A missing copy shows that the work has not run, unless the outer work is so old that copies have expired.
+            let may_have_run = nested.is_some_and(Nested::may_have_expired);
+            if !may_have_run {
+                return Ok(());
+            }
+            Rejection::OutcomeUnknown.into()
+        }
+        Err(error) => Reply::Refused(Rejection::StoreUnavailable, Some(error)),
+    };
+
+    // The work has not started, so the run asks to release the key.
+    let _ = run.end(WorkReport::nothing_done()).await;
+    Err(rejection)
+}
+
+/// Ends the run of a nested key, and keeps a copy of the result that the key then has.
+pub(super) async fn end_nested(run: &mut Run, report: WorkReport, keeper: &Keeper) -> Result<RunStatus, Reply> {
+    // The copy is normally written first, so that a crash cannot leave a result without one. If the result may still
+    // fail to be stored, the keeper returns it instead, and its copy has to wait until the run has ended.
+    let uncopied_result = keeper.keep_early(run, &report).await;
+    let ended = run.end(report).await;
+
+    let result_to_copy = match &ended {
+        Ok(RunStatus::Ended(FinalWrite::Complete(_))) => uncopied_result,
+        Ok(RunStatus::Ended(FinalWrite::Release | FinalWrite::Abandon) | RunStatus::Streaming) => None,
+        // Another run may have completed the key.
+        Err(reply) => result_in(reply),
+    };
+    if let Some(result) = result_to_copy {
+        keeper.keep(&result).await;
+    }
+    ended
+}
+
+/// Returns the reply that a call gets for a key with this stored result. [`result_in`] is the inverse.
+fn reply_with(result: StoredResponse) -> Reply {
+    if result.is_replayable() {
+        Reply::Stored(result)
+    } else {
+        Rejection::NotReplayable { status: result.status() }.into()
+    }
+}
+
+/// Returns the key's stored result, if the reply shows that the work is done.
+///
+/// A result that cannot be replayed counts too, because its copy still keeps the work from running again.
 pub(super) fn result_in(reply: &Reply) -> Option<StoredResponse> {
     match reply {
         Reply::Stored(result) => Some(result.clone()),
         Reply::Refused(Rejection::NotReplayable { status }, _) => Some(StoredResponse::not_replayable(*status)),
         Reply::Refused(..) => None,
     }
-}
-
-/// Handles a nested key whose record has expired. If the key has run for the outer work, or may have, this ends the run
-/// and returns the reply as `Err`.
-pub(super) async fn restore(run: &mut Run, keeper: &Keeper, nested: Option<&Nested>) -> Result<(), Reply> {
-    let found = match run.is_blank().await {
-        Ok(true) => keeper.find().await,
-        // The record has steps, so the work can resume from them.
-        Ok(false) => return Ok(()),
-        Err(error) => Err(error),
-    };
-    let reply = match found {
-        Ok(Some(result)) => {
-            let report = WorkReport::new(FinalWrite::Complete(result.clone()), ResponseKind::Success);
-            end_nested(run, report, keeper).await?;
-            let status = result.status();
-            return Err(if result.is_replayable() {
-                Reply::Stored(result)
-            } else {
-                Rejection::NotReplayable { status }.into()
-            });
-        }
-        Ok(None) if nested.is_some_and(Nested::may_have_expired) => Rejection::OutcomeUnknown.into(),
-        Ok(None) => return Ok(()),
-        Err(error) => Reply::Refused(Rejection::StoreUnavailable, Some(error)),
-    };
-    let _ = run.end(WorkReport::nothing_done()).await;
-    Err(reply)
-}
-
-/// Ends the run, and keeps a copy of its result.
-pub(super) async fn end_nested(run: &mut Run, report: WorkReport, keeper: &Keeper) -> Result<RunStatus, Reply> {
-    let uncopied = keeper.keep_early(run, &report).await;
-    let ended = run.end(report).await;
-    let result = match &ended {
-        Ok(RunStatus::Ended(FinalWrite::Complete(_))) => uncopied,
-        Ok(RunStatus::Ended(FinalWrite::Release | FinalWrite::Abandon) | RunStatus::Streaming) => None,
-        Err(reply) => result_in(reply),
-    };
-    if let Some(result) = result {
-        keeper.keep(&result).await;
-    }
-    ended
 }
