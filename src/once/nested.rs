@@ -30,6 +30,7 @@ pub(super) async fn restore(run: &mut Run, keeper: &Keeper, nested: Option<&Nest
         }
         Ok(None) => {
             // A missing copy shows that the work has not run, unless the outer work is so old that copies have expired.
+            // In that case, `may_have_expired` also marks the outer work as needing an operator.
             let may_have_run = nested.is_some_and(Nested::may_have_expired);
             if !may_have_run {
                 return Ok(());

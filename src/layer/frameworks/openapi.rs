@@ -291,7 +291,7 @@ fn can_occur(rejection: &Rejection, shared: &Shared) -> bool {
     }
 }
 
-/// Adds the headers of a rejection that the layer has `sent` to the description of its status.
+/// Adds the headers of `sent`, the layer's response for a rejection, to the description of its status.
 fn describe_headers(described: &mut Response, sent: &HttpResponse<Bytes>) {
     for (name, value) in sent.headers() {
         // OpenAPI ignores `Content-Type` among the headers, because the media type is part of the content.
@@ -305,8 +305,8 @@ fn describe_headers(described: &mut Response, sent: &HttpResponse<Bytes>) {
     }
 }
 
-/// Adds the media type of a rejection that the layer has `sent` to the description of its status. A JSON body is also
-/// added as an example.
+/// Adds the media type of `sent`, the layer's response for `rejection`, to the description of its status. A JSON body
+/// is also added as an example.
 fn describe_body(described: &mut Response, sent: &HttpResponse<Bytes>, rejection: &Rejection) {
     if sent.body().is_empty() {
         return;

@@ -1,9 +1,10 @@
 //! Passes an actix-web request through `guard`, and converts the response back.
 //!
 //! `guard` works with the types of `http` 1, so it gets a copy of the request's head. Meanwhile, actix-web's own
-//! request stays in a [`HandlerCall`]. Two checks come before `guard`, because they exist only in actix-web: whether
-//! the server is shutting down, and the [scope](../../../../ARCHITECTURE.md#glossary) function that takes an
-//! `HttpRequest`.
+//! request stays in a [`HandlerCall`].
+//!
+//! Before it calls `guard`, this module does what is specific to actix-web: it rejects the request if `actix_shutdown`
+//! has been called, and it runs a [scope](../../../../ARCHITECTURE.md#glossary) function that needs an `HttpRequest`.
 
 use std::{convert::identity, pin::pin, rc::Rc, sync::Arc};
 
@@ -76,6 +77,7 @@ pub(super) async fn serve(
     let exchange = Box::pin(ActixExchange::new(&handler, upload));
     let response = guard(Arc::clone(&shared), exchange, head, entry, must_finish).await?;
 
+    // The inner service's body stays a `SendBody`, so its type does not have to be restored.
     let response = response.map(|content| Body::new(content, identity));
     into_service_response(echo.add_to(response), &handler).await
 }
@@ -103,7 +105,7 @@ fn reject_caller(request: ServiceRequest, error: Error, echo: &mut KeyEcho) -> S
     let echoed = echo.add_to(Response::new(()));
     convert::insert_headers(rejection.response_mut(), echoed.headers());
 
-    // An outer idempotency layer would otherwise store the rejection, and replay it after the caller has logged in.
+    // The handler has not run, so an outer idempotency layer must not store this rejection, whatever its status is.
     rejection.response_mut().extensions_mut().insert(Outcome::NothingDone);
     rejection
 }
@@ -113,6 +115,7 @@ async fn into_service_response(
     mut response: Response<Body<SendBody>>,
     handler: &HandlerCall<'_>,
 ) -> Result<ServiceResponse, Error> {
+    // The mark is removed first, because no client may receive its header.
     let error_origin = ErrorOrigin::take(response.headers_mut());
     let is_from_handler = response.extensions().get::<FromHandler>().is_some();
     let is_formatted = response.extensions().get::<Formatted>().is_some();
@@ -135,6 +138,7 @@ async fn into_service_response(
     };
 
     let response = match error_origin {
+        // The response stands for an error, so outer middleware has to see an error too.
         Some(origin) => {
             let (head, body) = response.into_parts();
             let data = body.collect().await.map_err(ErrorInternalServerError)?.to_bytes();
@@ -142,6 +146,7 @@ async fn into_service_response(
         }
         None => convert::to_actix(response.map(Download)),
     };
+
     match request {
         Some(request) => Ok(ServiceResponse::new(request, response)),
         // Inner middleware has returned an `Err`, and dropped the request. Only an error can carry a response without
