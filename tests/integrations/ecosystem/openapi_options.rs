@@ -1,5 +1,7 @@
 //! The OpenAPI description follows the layer's options and preset, and keeps what the document already says.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use tower_idempotency::{IdempotencyLayer, KeySource, MemoryStore, Outcome};
 use utoipa::{Modify, openapi::OpenApi};
@@ -26,6 +28,11 @@ fn operation(layer: &Layer, operation: Value) -> Value {
     documented(layer, json!({ "post": operation }))["paths"]["/"]["post"].take()
 }
 
+/// Returns the parameter with which the layer describes its key header.
+fn key_header(layer: &Layer) -> Value {
+    operation(layer, json!({ "responses": {} }))["parameters"][0].take()
+}
+
 #[test]
 fn the_key_header_is_added_unless_it_is_described_already_or_the_key_is_in_the_body() {
     let in_body = || layer().key_source(KeySource::json("/id"));
@@ -44,6 +51,20 @@ fn the_key_header_is_added_unless_it_is_described_already_or_the_key_is_in_the_b
             let parameters = api["paths"]["/"]["post"]["parameters"].as_array().map_or(0, Vec::len);
             assert_eq!(parameters, before + usize::from(is_added), "{name} in the {place}");
         }
+    }
+}
+
+#[test]
+fn a_retention_of_one_hour_is_described_in_the_singular() {
+    for (minutes, ending) in [
+        (59, "the first response."),
+        (60, "the first response for 1 hour."),
+        (119, "the first response for 1 hour."),
+        (120, "the first response for 2 hours."),
+    ] {
+        let header = key_header(&layer().retention(Duration::from_secs(minutes * 60)));
+        let description = header["description"].as_str().unwrap();
+        assert!(description.ends_with(ending), "{minutes} minutes: {description}");
     }
 }
 
