@@ -179,7 +179,8 @@ fn is_key_header(parameter: &RefOr<Parameter>, rules: &Rules, components: &Compo
 fn key_parameter(shared: &Shared) -> Parameter {
     let rules = &shared.rules;
     let hours = shared.engine.policy.retention.as_secs() / SECONDS_PER_HOUR;
-    let retention = if MENTIONED_HOURS.contains(&hours) { format!(" for {hours} hours") } else { String::new() };
+    let unit = if hours == 1 { "hour" } else { "hours" };
+    let retention = if MENTIONED_HOURS.contains(&hours) { format!(" for {hours} {unit}") } else { String::new() };
     let description = format!(
         "Makes the request safe to retry. Send a unique key, such as a UUID, with each new request, and the same key \
          with every retry. The request is executed once, and retries get the first response{retention}."
