@@ -1,19 +1,27 @@
-//! Erases or replaces the stored responses of completed keys, or removes their records.
+//! An operator's commands for a completed record.
+//!
+//! * `erase` removes the stored response, but keeps the record, so a retry still does not run the work again.
+//! * `forget` removes the whole record, so the key counts as new.
+//! * `amend` replaces a stored server error, on behalf of the `settle` command.
+//!
+//! Each command reads the record, and then writes with its [fencing token](../../../ARCHITECTURE.md#glossary). So the
+//! write has no effect if the key has got another record in between.
 
 use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 
 use super::{
-    listing::PAGE,
-    settle::{Settled, expect_no_hidden_steps, unfit},
+    checks::{check_lookup, check_no_hidden_steps, check_not_encrypted},
+    listing::PAGE_SIZE,
+    settle::Settled,
 };
 use crate::{
     key::{IdempotencyKey, Scope},
     purge::Purge,
     response::StoredResponse,
     run::{journal::last_calls::LookedUp, state::coordinator::Coordinator},
-    store::{Fenced, Filter, Phase, Record, RecordId, State, StoreError, Token},
+    store::{Cursor, Fenced, Filter, Inspect, Page, Phase, Record, RecordId, State, StoreError, Summary, Token},
 };
 
 /// How many tries `erase` makes if the record changes between its read and its write.
@@ -45,149 +53,157 @@ impl Erased {
     }
 }
 
+/// Erasing responses.
 impl Coordinator {
-    /// Replaces the response of a completed record by its status.
+    /// Replaces the response of a completed record with one that has only its status code.
     pub(crate) async fn erase(&self, id: &RecordId) -> Result<Settled, StoreError> {
         for _ in 0..MAX_TRIES {
-            let (token, response) = match self.completed(id).await? {
-                Ok(completed) => completed,
-                Err(otherwise) => return Ok(otherwise),
-            };
-            expect_readable(&response)?;
-            let status = StoredResponse::not_replayable(response.status());
-            if self.with_timeout("complete", self.store.erase(id, token, &status)).await? == Fenced::Applied {
+            let Some(record) = self.current_record(id).await? else { return Ok(Settled::Absent) };
+            let State::Completed(response) = &record.state else { return Ok(Settled::unchanged(&record)) };
+            check_not_encrypted(response)?;
+
+            let status_only = StoredResponse::not_replayable(response.status());
+            let fenced = self.with_timeout("complete", self.store.erase(id, record.token, &status_only)).await?;
+            if fenced == Fenced::Applied {
                 return Ok(Settled::Done);
             }
         }
         Err(StoreError::unavailable("the record kept changing while it was erased"))
     }
 
-    /// Erases each completed record of a scope, and counts the others.
+    /// Erases the response of each completed record in a scope, and counts the other records.
     pub(crate) async fn erase_scope(&self, scope: &Scope) -> Result<Erased, StoreError> {
-        let store =
-            self.store.as_inspect().ok_or_else(|| StoreError::rejected("this store cannot list its records"))?;
+        let Some(store) = self.store.as_inspect() else {
+            return Err(StoreError::rejected("this store cannot list its records"));
+        };
         let mut filter = Filter::new().scope(scope.clone());
         filter.primary_check = Some(Arc::default());
+
         let mut erased = Erased::default();
-        let mut after = None;
-        let mut has_expired = false;
+        let mut has_expired_records = false;
+        let mut cursor = None;
         loop {
-            let page = self.with_timeout("lookup", store.list(&filter, after.as_ref(), PAGE)).await;
-            if filter.primary_check.as_ref().is_some_and(|check| check.is_read_only()) {
-                // A write makes the store leave a demoted primary, or else fails. The next listing is not checked,
-                // because a custom store may list on a replica on purpose.
-                self.probe_write(scope).await?;
-                filter.primary_check = None;
-                continue;
-            }
-            let page = page?;
+            let page = self.list_on_primary(store, scope, &mut filter, cursor.as_ref()).await?;
             erased.unreadable += page.unreadable;
-            has_expired |= page.expired > 0;
-            for record in page.records {
-                let outcome = match record.phase {
-                    Phase::InFlight { .. } => Ok(Settled::InFlight),
-                    Phase::Abandoned { .. } => Ok(Settled::Abandoned),
-                    // A listing omits a long scope, so use the caller's.
-                    Phase::Completed { .. } => self.erase(&RecordId::new(scope.clone(), record.key)).await,
-                };
-                match outcome {
+            has_expired_records |= page.expired > 0;
+
+            for summary in page.records {
+                match self.erase_listed(scope, summary).await {
                     Ok(Settled::Done) => erased.completed += 1,
-                    Ok(Settled::Absent) => has_expired = true,
+                    // The record may have expired since it was listed.
+                    Ok(Settled::Absent) => has_expired_records = true,
                     Ok(Settled::Abandoned) => erased.abandoned += 1,
                     Ok(_) => erased.in_flight += 1,
                     Err(error) if error.is_damaged() => erased.unreadable += 1,
                     Err(error) => return Err(error),
                 }
             }
-            after = page.next;
-            if after.is_none() {
+
+            cursor = page.next;
+            if cursor.is_none() {
                 break;
             }
         }
-        if has_expired {
-            // An expired record counts as absent, but still has its response.
+
+        // An expired record counts as absent, but keeps its response until it is purged.
+        if has_expired_records {
             Purge::new(Arc::clone(&self.store)).run().await?;
         }
         Ok(erased)
     }
 
-    /// Sends a write that matches no record.
-    async fn probe_write(&self, scope: &Scope) -> Result<(), StoreError> {
+    /// Lists a page of a scope, and lists it again if the filter's `primary_check` finds the server to be read-only.
+    ///
+    /// After a failover, the old primary still serves reads, but lacks the newest records. Their responses would stay,
+    /// although the result would say that nothing is left.
+    async fn list_on_primary(
+        &self,
+        store: &dyn Inspect,
+        scope: &Scope,
+        filter: &mut Filter,
+        after: Option<&Cursor>,
+    ) -> Result<Page, StoreError> {
+        let listed = self.with_timeout("lookup", store.list(filter, after, PAGE_SIZE)).await;
+        let is_read_only = filter.primary_check.as_ref().is_some_and(|check| check.is_read_only());
+        if !is_read_only {
+            return listed;
+        }
+
+        // A write makes the store leave a demoted primary, or else fails. Later listings are not checked, because a
+        // custom store may list on a replica on purpose.
+        self.send_probe_write(scope).await?;
+        filter.primary_check = None;
+        self.with_timeout("lookup", store.list(filter, after, PAGE_SIZE)).await
+    }
+
+    /// Sends a write that changes nothing, because no record has its random fencing token.
+    async fn send_probe_write(&self, scope: &Scope) -> Result<(), StoreError> {
         let id = RecordId::new(scope.clone(), IdempotencyKey::new("probe").expect("this is a valid key"));
-        let status = StoredResponse::not_replayable(StatusCode::OK);
-        self.with_timeout("complete", self.store.erase(&id, Token::random(), &status)).await.map(drop)
+        let response = StoredResponse::not_replayable(StatusCode::OK);
+        let _: Fenced = self.with_timeout("complete", self.store.erase(&id, Token::random(), &response)).await?;
+        Ok(())
     }
 
-    /// Removes a completed record, and the copies that unfinished work has of it.
+    /// Erases the response of a record in this scope, if its summary shows it as completed.
+    async fn erase_listed(&self, scope: &Scope, summary: Summary) -> Result<Settled, StoreError> {
+        match summary.phase {
+            Phase::InFlight { .. } => Ok(Settled::InFlight),
+            Phase::Abandoned { .. } => Ok(Settled::Abandoned),
+            // A summary omits a long scope, so the ID takes the caller's.
+            Phase::Completed { .. } => self.erase(&RecordId::new(scope.clone(), summary.key)).await,
+        }
+    }
+}
+
+/// Removing records, and replacing their responses.
+impl Coordinator {
+    /// Removes a completed record. For a nested key, this also removes the copies that outer work keeps of its result.
     pub(crate) async fn forget(&self, id: &RecordId, as_of: Option<LookedUp>) -> Result<Settled, StoreError> {
-        let record = self.current_record(id).await?;
-        if let (Some(as_of), Some(record @ Record { state: State::Completed(_), .. })) = (as_of, &record) {
-            as_of.check(record, None, false).map_err(unfit)?;
-        }
-        if let Some(record) = &record {
-            expect_no_hidden_steps(record)?;
-        }
-        match completed(record) {
-            Ok((token, _)) => {
-                // The copies go first, so that the command can be repeated after a failure.
-                self.forget_copies(id).await?;
-                self.remove_completed(id, token).await
-            }
-            Err(otherwise) => Ok(otherwise),
-        }
+        let Some(record) = self.current_record(id).await? else { return Ok(Settled::Absent) };
+        let State::Completed(_) = record.state else { return Ok(Settled::unchanged(&record)) };
+        check_lookup(&record, as_of)?;
+        check_no_hidden_steps(&record)?;
+
+        // The copies go first, so that the command can be repeated after a failure.
+        self.forget_copies(id).await?;
+        self.remove_completed(id, record.token).await
     }
 
-    /// Replaces the response of the completed record that the caller has read.
+    /// Removes a completed record if it still has this fencing token.
+    pub(super) async fn remove_completed(&self, id: &RecordId, token: Token) -> Result<Settled, StoreError> {
+        let fenced = self.with_timeout("release", self.store.forget(id, token)).await?;
+        if fenced == Fenced::Applied {
+            return Ok(Settled::Done);
+        }
+
+        // There is no second try, because any response in the record now may belong to a second run of the key.
+        let Some(current) = self.current_record(id).await? else { return Ok(Settled::Absent) };
+        Ok(Settled::unchanged(&current))
+    }
+
+    /// Replaces the response of the completed record that the caller has read, and keeps the new one for `retention`.
     pub(super) async fn amend(
         &self,
         id: &RecordId,
         record: &Record,
-        new: &StoredResponse,
+        new_response: &StoredResponse,
         retention: Duration,
     ) -> Result<Settled, StoreError> {
-        if let State::Completed(old) = &record.state {
-            expect_readable(old)?;
+        if let State::Completed(old_response) = &record.state {
+            check_not_encrypted(old_response)?;
         }
-        let token = record.token.replacement(0);
-        let amend = self.store.amend(id, record.token, token, new, retention);
-        if self.with_write_timeout(Some(new), "complete", amend).await? == Fenced::Applied {
+
+        let recoveries = 0;
+        let new_token = record.token.replacement(recoveries);
+        let call = self.store.amend(id, record.token, new_token, new_response, retention);
+        let fenced = self.with_write_timeout(Some(new_response), "complete", call).await?;
+        if fenced == Fenced::Applied {
             return Ok(Settled::Done);
         }
-        Ok(match self.completed(id).await? {
-            // The store has executed the call twice.
-            Ok((current, _)) if current == token => Settled::Done,
-            Ok(_) => Settled::Completed,
-            Err(otherwise) => otherwise,
-        })
-    }
 
-    pub(super) async fn remove_completed(&self, id: &RecordId, token: Token) -> Result<Settled, StoreError> {
-        Ok(match self.with_timeout("release", self.store.forget(id, token)).await? {
-            Fenced::Applied => Settled::Done,
-            // Do not retry, because any response in the record now may belong to a second run of the key.
-            Fenced::Lost => self.completed(id).await?.err().unwrap_or(Settled::Completed),
-        })
-    }
-
-    /// Returns the token and the response of a completed record, and otherwise the reason why there are none.
-    async fn completed(&self, id: &RecordId) -> Result<Result<(Token, StoredResponse), Settled>, StoreError> {
-        self.current_record(id).await.map(completed)
-    }
-}
-
-/// Fails for an encrypted response, because the service could not read an unencrypted replacement.
-fn expect_readable(response: &StoredResponse) -> Result<(), StoreError> {
-    if response.is_sealed() {
-        return Err(StoreError::damaged("the response is encrypted, but the store is not wrapped in `EncryptedStore`"));
-    }
-    Ok(())
-}
-
-fn completed(record: Option<Record>) -> Result<(Token, StoredResponse), Settled> {
-    let Record { token, state, .. } = record.ok_or(Settled::Absent)?;
-    match state {
-        State::Completed(response) => Ok((token, response)),
-        State::Abandoned { .. } => Err(Settled::Abandoned),
-        State::InFlight { .. } => Err(Settled::InFlight),
+        // If the store has executed the call twice, only the second execution was lost.
+        let Some(current) = self.current_record(id).await? else { return Ok(Settled::Absent) };
+        let is_amended = current.token == new_token && matches!(current.state, State::Completed(_));
+        Ok(if is_amended { Settled::Done } else { Settled::unchanged(&current) })
     }
 }
