@@ -1,7 +1,11 @@
-//! The order in which the scan examines its findings.
+//! The order in which the [recovery scan](../../../../ARCHITECTURE.md#glossary) examines the records that it has found.
 //!
-//! A crash loop can block so many keys that reading them takes an hour. So the findings wait in lanes, and each lane
-//! gets a page in turn. Neither a long lane nor one whose lookups fail can then starve another.
+//! A crash loop can block so many keys that reading them takes an hour. So the records wait in three queues, called
+//! *lanes*, and the scan examines a batch of each in turn. Neither a long lane nor one whose lookups fail can then
+//! starve another.
+//!
+//! One read is enough to schedule a record's recovery, however late that is due. Until the recovery has ended, the
+//! record gives way to those that still need their read. So a backlog can delay a recovery, but not starve it.
 
 use std::{
     cmp::Reverse,
@@ -11,63 +15,92 @@ use std::{
 
 use crate::{
     key::{IdempotencyKey, Scope},
-    store::Summary,
+    store::{RecordId, Summary},
 };
 
-/// A record as a list names it.
-pub(super) type Name = (Option<Scope>, IdempotencyKey);
-
+/// One of the queues in which records wait to be examined, from the most urgent to the least.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
-    /// Work that a recovery may be able to finish, and that has none scheduled.
-    Work,
-    /// New or changed records of a layer that blocks keys. Most of them have no steps.
+    /// Records whose work a recovery may be able to finish, and that have no recovery scheduled.
+    Recoverable,
+    /// New or changed records whose listing suggests no such work. Most are blocked keys without steps.
     Unread,
     /// Records that wait for their scheduled recovery, a retry or an operator, or whose run may be alive.
     Waiting,
 }
 
-/// The longest step list comes first, and then the youngest record. The last number is that of the entry.
-type Place = (Reverse<Option<u64>>, Option<Duration>, u64);
-
+/// The records that wait in each [`Lane`].
 #[derive(Default)]
 pub(super) struct Lanes {
-    work: VecDeque<Name>,
-    unread: BTreeMap<Place, Name>,
-    waiting: VecDeque<Name>,
-    entries: u64,
+    recoverable: VecDeque<ListedId>,
+    unread: BTreeMap<UnreadOrder, ListedId>,
+    waiting: VecDeque<ListedId>,
+    /// How many records have been pushed to any lane so far.
+    pushes: u64,
+}
+
+/// The position of a record in [`Lane::Unread`]. The fields are compared in order, and the lowest value goes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct UnreadOrder {
+    /// The longest step list goes first, so that a payment does not wait behind thousands of keys without steps.
+    steps_len: Reverse<Option<u64>>,
+    age: Option<Duration>,
+    /// Makes each position unique.
+    sequence: u64,
+}
+
+/// Identifies a record as a listing shows it.
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct ListedId {
+    /// The scope, or `None` if it is so long that a SQL store has saved only its digest.
+    pub(super) scope: Option<Scope>,
+    pub(super) key: IdempotencyKey,
+}
+
+impl Lane {
+    pub(super) const ALL: [Self; 3] = [Self::Recoverable, Self::Unread, Self::Waiting];
 }
 
 impl Lanes {
     pub(super) fn push(&mut self, lane: Lane, summary: &Summary) {
-        let name = (summary.scope.clone(), summary.key.clone());
-        self.entries += 1;
+        let id = ListedId::of(summary);
+        self.pushes += 1;
+
         match lane {
-            Lane::Work => self.work.push_back(name),
+            Lane::Recoverable => self.recoverable.push_back(id),
             Lane::Unread => {
-                _ = self.unread.insert((Reverse(summary.steps_len), summary.known_age(), self.entries), name)
+                let steps_len = Reverse(summary.steps_len);
+                let order = UnreadOrder { steps_len, age: summary.known_age(), sequence: self.pushes };
+                self.unread.insert(order, id);
             }
-            Lane::Waiting => self.waiting.push_back(name),
+            Lane::Waiting => self.waiting.push_back(id),
         }
     }
 
-    pub(super) fn pop(&mut self, lane: Lane) -> Option<Name> {
+    pub(super) fn pop(&mut self, lane: Lane) -> Option<ListedId> {
         match lane {
-            Lane::Work => self.work.pop_front(),
-            Lane::Unread => self.unread.pop_first().map(|(_, name)| name),
+            Lane::Recoverable => self.recoverable.pop_front(),
+            Lane::Unread => self.unread.pop_first().map(|(_, id)| id),
             Lane::Waiting => self.waiting.pop_front(),
         }
     }
 
-    pub(super) fn has(&self, lane: Lane) -> bool {
+    pub(super) fn has_records_in(&self, lane: Lane) -> bool {
         match lane {
-            Lane::Work => !self.work.is_empty(),
+            Lane::Recoverable => !self.recoverable.is_empty(),
             Lane::Unread => !self.unread.is_empty(),
             Lane::Waiting => !self.waiting.is_empty(),
         }
     }
 }
 
-impl Lane {
-    pub(super) const ALL: [Self; 3] = [Self::Work, Self::Unread, Self::Waiting];
+impl ListedId {
+    pub(super) fn of(summary: &Summary) -> Self {
+        Self { scope: summary.scope.clone(), key: summary.key.clone() }
+    }
+
+    /// Returns the ID with which the record can be looked up, or `None` if its scope is unknown.
+    pub(super) fn to_record_id(&self) -> Option<RecordId> {
+        Some(RecordId::new(self.scope.clone()?, self.key.clone()))
+    }
 }

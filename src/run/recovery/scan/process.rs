@@ -1,54 +1,63 @@
-//! What the recovery scans of this process know about each other.
+//! What the [recovery scans](../../../../ARCHITECTURE.md#glossary) of this process know about each other.
 //!
-//! Two layers can reach one database through different store objects, so this knowledge is global. Each scan reads
-//! the whole store, and would otherwise report a key as stuck while another scan is about to recover it.
+//! Each scan reads its whole store, so it also finds the records of other layers, whose recovery functions it lacks. It
+//! must not report such a key as stuck while another scan is about to recover it. So each scan registers a [`Duty`] for
+//! its functions and its records, and looks for the duties of the others before it reports a key.
+//!
+//! The registry is global, because two layers can reach one database through different store objects.
 
 use std::{
-    collections::{HashMap, hash_map::Entry},
+    collections::HashMap,
     sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
 };
 
 use crate::store::Token;
 
-/// The number of registrations of each duty.
-static DUTIES: LazyLock<Mutex<HashMap<Duty, usize>>> = LazyLock::new(Mutex::default);
+/// The number of live registrations of each duty. A duty without any has no entry.
+static REGISTRY: LazyLock<Mutex<HashMap<Duty, usize>>> = LazyLock::new(Mutex::default);
 
 /// What a recovery scan is responsible for.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(in crate::run) enum Duty {
-    /// The records of the function with this name, in whichever store the scan reads. The scan may not have started.
+    /// The records of the recovery function with this name, in whichever store the scan reads. The scan may not have
+    /// started yet.
     Function(Arc<str>),
-    /// The record with this token, which the scan has found and has the function for. No other store has that token.
+    /// The record with this fencing token, which the scan has found and has the recovery function for. Tokens are
+    /// unique, so this cannot hide a record of another store.
     Record(Token),
 }
 
-/// Makes a duty known until this is dropped.
+/// Keeps a [`Duty`] registered until this guard is dropped.
 #[derive(Debug)]
 pub(in crate::run) struct Registration(Duty);
 
 impl Duty {
+    /// Tells the other scans of this process about the duty.
     pub(in crate::run) fn register(self) -> Registration {
-        *lock().entry(self.clone()).or_default() += 1;
+        *lock_registry().entry(self.clone()).or_default() += 1;
         Registration(self)
     }
 
+    /// Returns whether any scan of this process has this duty.
     pub(super) fn is_registered(&self) -> bool {
-        lock().contains_key(self)
+        lock_registry().contains_key(self)
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut count) = lock().entry(self.0.clone()) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
-            }
+        let Self(duty) = self;
+        let mut registry = lock_registry();
+        let Some(count) = registry.get_mut(duty) else { return };
+
+        *count -= 1;
+        if *count == 0 {
+            registry.remove(duty);
         }
     }
 }
 
-// No code of the user runs under the lock.
-fn lock() -> MutexGuard<'static, HashMap<Duty, usize>> {
-    DUTIES.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_registry() -> MutexGuard<'static, HashMap<Duty, usize>> {
+    // No code of the user runs under the lock, so a panic cannot leave the registry inconsistent.
+    REGISTRY.lock().unwrap_or_else(PoisonError::into_inner)
 }

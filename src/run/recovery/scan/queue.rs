@@ -1,10 +1,16 @@
-//! Starts due recoveries with a concurrency limit that the functions share, and slows down while they fail.
+//! Starts each scheduled [recovery](../../../../ARCHITECTURE.md#glossary) when it is due.
+//!
+//! The scan's examiner adds a [`RecoveryJob`] to the [`Queue`], and keeps a [`Ticket`] for it. The queue runs each job
+//! in a task of its own. It protects the services that the recovery functions call, and the functions from each other:
+//!
+//! * Only a few jobs run at a time, and the functions share those slots, so one whose calls hang cannot take them all.
+//! * After a failure, jobs start one by one with a short gap, which shrinks with each success.
 
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
-        atomic::{AtomicU32, Ordering::Relaxed},
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -16,160 +22,262 @@ use tokio::{
 
 use super::engines::Engines;
 use crate::{
-    run::recovery::{Due, Tried},
+    run::recovery::{JobOutcome, RecoveryJob},
     store::Token,
 };
 
 /// How many recoveries of one scan run at the same time.
-const RECOVERIES: usize = 16;
+const SLOTS: usize = 16;
 
-/// A backlog leaves room for one recovery of each idle function, up to this many, because its own calls may all hang.
-const MOST_RESERVED: usize = 4;
+/// One slot is kept free for each function that has no running job, up to this many. Otherwise the backlog of a
+/// function whose calls all hang would take every slot.
+const MAX_RESERVED_SLOTS: usize = 4;
 
 /// The time between two starts after a failure. It is short, because some keys fail for reasons of their own, and must
 /// not hold up the others.
-const LONGEST_GAP_MILLIS: u32 = 50;
+const GAP_AFTER_FAILURE_MILLIS: u32 = 50;
 
+/// The recoveries that one scan has scheduled.
 #[derive(Default)]
 pub(super) struct Queue {
-    waiting: Mutex<Waiting>,
-    has_news: Notify,
-    /// The time between two starts. Each success shortens it.
+    jobs: Mutex<Jobs>,
+    /// Wakes [`Queue::run`] when a job has been added or has ended.
+    changed: Notify,
+    /// The current time between two starts.
     gap_millis: AtomicU32,
 }
 
-/// The last number in each key is that of the entry.
-#[derive(Default)]
-struct Waiting {
-    scheduled: BTreeMap<(Instant, u64), Entry>,
-    /// The due recoveries, by the name of their function.
-    shares: BTreeMap<Arc<str>, Share>,
-    entries: u64,
+/// The handle of a job in the [`Queue`]. Dropping it cancels the job, unless that has started.
+pub(super) struct Ticket {
+    /// The fencing token that the job replaces.
+    pub(super) token: Token,
+    due_at: Instant,
+    /// The job's [`Entry`] has the only weak reference to this flag, and keeps it until the job has ended.
+    has_started: Arc<AtomicBool>,
+}
+
+/// A job, and its link to its [`Ticket`].
+struct Entry {
+    job: RecoveryJob,
+    /// The ticket's flag, which is gone if the job has been cancelled.
+    has_started: Weak<AtomicBool>,
 }
 
 #[derive(Default)]
-struct Share {
-    /// The records with the fewest recoveries go first, so those whose recovery always fails or hangs starve no other.
-    ready: BTreeMap<(u8, Instant, u64), Entry>,
+struct Jobs {
+    /// The jobs that are not due yet.
+    scheduled: BTreeMap<DueTime, Entry>,
+    /// The jobs that are due or running, by the name of their recovery function.
+    functions: BTreeMap<Arc<str>, FunctionJobs>,
+    /// How many jobs have been added so far.
+    added: u64,
+}
+
+/// The due and the running jobs of one recovery function.
+#[derive(Default)]
+struct FunctionJobs {
+    due: BTreeMap<Priority, Entry>,
     running: usize,
-    last_start: Option<Instant>,
-    /// Whether the recovery that ended last has finished its work.
+    last_started_at: Option<Instant>,
+    /// Whether the job that ended last has finished its work.
     is_healthy: bool,
 }
 
-/// A recovery, and the cell of its ticket.
-type Entry = (Due, Weak<OnceLock<()>>);
+/// When a job is due. The sequence number keeps jobs with the same time apart.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DueTime {
+    at: Instant,
+    sequence: u64,
+}
 
-/// A recovery in the queue. Dropping this cancels it, unless it has begun.
-pub(super) struct Ticket {
-    /// The token that it replaces.
-    pub(super) token: Token,
-    due_at: Instant,
-    begun: Arc<OnceLock<()>>,
+/// The order of a function's due jobs. The fields are compared in order, and the lowest value goes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Priority {
+    /// Records with fewer earlier recoveries go first, so that those whose recovery always fails or hangs starve no
+    /// other.
+    earlier_recoveries: u8,
+    due_time: DueTime,
+}
+
+/// How the slots are used at one moment.
+struct SlotUsage {
+    free: usize,
+    /// How many of the free slots are kept for functions without a running job.
+    reserved: usize,
+    /// The number of running jobs of each function that has further jobs due.
+    running_of_contenders: Vec<usize>,
 }
 
 impl Queue {
-    pub(super) fn add(&self, due: Due, due_at: Instant) -> Ticket {
-        let ticket = Ticket { token: due.token, due_at, begun: Arc::default() };
-        let mut waiting = self.lock();
-        waiting.entries += 1;
-        let place = (due_at, waiting.entries);
-        waiting.scheduled.insert(place, (due, Arc::downgrade(&ticket.begun)));
-        self.has_news.notify_one();
+    pub(super) fn add(&self, job: RecoveryJob, due_at: Instant) -> Ticket {
+        let ticket = Ticket { token: job.token, due_at, has_started: Arc::default() };
+        let entry = Entry { job, has_started: Arc::downgrade(&ticket.has_started) };
+
+        self.lock().schedule(entry, due_at);
+        self.changed.notify_one();
         ticket
     }
 
-    /// Never returns.
-    pub(super) async fn keep_starting(self: &Arc<Self>, engines: &Engines) {
+    /// Starts the jobs as they become due. This never returns.
+    pub(super) async fn run(self: &Arc<Self>, engines: &Engines) {
         loop {
-            let (due, ticket) = self.next(engines).await;
-            let queue = Arc::clone(self);
-            tokio::spawn(async move {
-                let name = Arc::clone(&due.name);
-                let gap = &queue.gap_millis;
-                // The recovery runs in its own task, so that a panic counts as an ordinary failure.
-                let tried = tokio::spawn(due.recover()).await;
-                match tried {
-                    Ok(Tried::Finished) => gap.store(gap.load(Relaxed) * 15 / 16, Relaxed),
-                    Ok(Tried::Failed) | Err(_) => gap.store(LONGEST_GAP_MILLIS, Relaxed),
-                    Ok(Tried::NotBegun) => {}
-                }
-                drop(ticket);
-                queue.lock().shares.entry(name).and_modify(|share| {
-                    share.running -= 1;
-                    share.is_healthy = matches!(tried, Ok(Tried::Finished));
-                });
-                queue.has_news.notify_one();
-            });
-            let gap = self.gap_millis.load(Relaxed);
-            if gap > 0 {
-                sleep(Duration::from_millis(gap.into())).await;
+            let entry = self.wait_for_next(engines).await;
+            tokio::spawn(Arc::clone(self).run_job(entry));
+
+            let gap_millis = self.gap_millis.load(Relaxed);
+            if gap_millis > 0 {
+                sleep(Duration::from_millis(gap_millis.into())).await;
             }
         }
     }
 
-    async fn next(&self, engines: &Engines) -> Entry {
+    /// Waits until a job is due and has a slot. That job counts as running from then on.
+    async fn wait_for_next(&self, engines: &Engines) -> Entry {
         loop {
-            let functions = engines.functions();
-            let next = self.lock().take(functions);
-            match next {
-                Ok(entry) => return entry,
-                Err(Some(due_at)) => drop(timeout_at(due_at, self.has_news.notified()).await),
-                Err(None) => self.has_news.notified().await,
+            let function_count = engines.function_count();
+            if let Some(entry) = self.lock().start_next(function_count) {
+                return entry;
+            }
+
+            let next_due_at = self.lock().next_due_at();
+            if let Some(due_at) = next_due_at {
+                let _ = timeout_at(due_at, self.changed.notified()).await;
+            } else {
+                self.changed.notified().await;
             }
         }
     }
 
-    // No code of the user runs under the lock.
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Runs a job, adapts the pace to its outcome, and frees its slot.
+    async fn run_job(self: Arc<Self>, entry: Entry) {
+        let function_name = Arc::clone(&entry.job.function_name);
+
+        // The job gets another task, so that a panic counts as an ordinary failure.
+        let outcome = tokio::spawn(entry.job.run()).await;
+        match outcome {
+            Ok(JobOutcome::Finished) => self.shorten_gap(),
+            Ok(JobOutcome::Failed) | Err(_) => self.gap_millis.store(GAP_AFTER_FAILURE_MILLIS, Relaxed),
+            Ok(JobOutcome::NotStarted) => {}
+        }
+
+        // This tells the ticket that its job has ended.
+        drop(entry.has_started);
+        if let Some(function) = self.lock().functions.get_mut(&function_name) {
+            function.running -= 1;
+            function.is_healthy = matches!(outcome, Ok(JobOutcome::Finished));
+        }
+        self.changed.notify_one();
+    }
+
+    /// Shortens the gap by a sixteenth. The result is rounded down, so the gap reaches zero.
+    fn shorten_gap(&self) {
+        let gap_millis = self.gap_millis.load(Relaxed);
+        self.gap_millis.store(gap_millis * 15 / 16, Relaxed);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Jobs> {
+        // No code of the user runs under the lock, so a panic cannot leave the jobs inconsistent.
+        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Waiting {
-    /// Returns the recovery that begins now, or else the time at which the next one is due.
-    fn take(&mut self, functions: usize) -> Result<Entry, Option<Instant>> {
-        let now = Instant::now();
-        while let Some(first) = self.scheduled.first_entry().filter(|first| first.key().0 <= now) {
-            let ((due_at, number), entry) = first.remove_entry();
-            let share = self.shares.entry(Arc::clone(&entry.0.name)).or_default();
-            share.ready.insert((entry.0.token.recoveries(), due_at, number), entry);
-        }
-        while let Some(share) = self.next_share(functions)
-            && let Some((_, entry)) = share.ready.pop_first()
-        {
-            if entry.1.upgrade().is_some_and(|begun| begun.set(()).is_ok()) {
-                share.running += 1;
-                share.last_start = Some(now);
-                return Ok(entry);
-            }
-        }
-        Err(self.scheduled.keys().next().map(|(due_at, _)| *due_at))
+impl Jobs {
+    fn schedule(&mut self, entry: Entry, due_at: Instant) {
+        self.added += 1;
+        self.scheduled.insert(DueTime { at: due_at, sequence: self.added }, entry);
     }
 
-    /// Returns the function that may start a recovery now, and has the fewest running. Equals take turns.
+    /// Returns when the first of the scheduled jobs becomes due.
+    fn next_due_at(&self) -> Option<Instant> {
+        self.scheduled.keys().next().map(|due_time| due_time.at)
+    }
+
+    /// Takes the job that may start now, and counts it as running. The scan has `function_count` recovery functions.
+    fn start_next(&mut self, function_count: usize) -> Option<Entry> {
+        let now = Instant::now();
+        self.collect_due_jobs(now);
+
+        loop {
+            let function = self.choose_function(function_count)?;
+            let (_, entry) = function.due.pop_first()?;
+            let Some(has_started) = entry.has_started.upgrade() else {
+                // The job has been cancelled.
+                continue;
+            };
+
+            has_started.store(true, Relaxed);
+            function.running += 1;
+            function.last_started_at = Some(now);
+            return Some(entry);
+        }
+    }
+
+    /// Moves the jobs that have become due from the schedule to their functions.
+    fn collect_due_jobs(&mut self, now: Instant) {
+        while let Some(first) = self.scheduled.first_entry()
+            && first.key().at <= now
+        {
+            let (due_time, entry) = first.remove_entry();
+            let priority = Priority { earlier_recoveries: entry.job.token.recoveries(), due_time };
+            let function = self.functions.entry(Arc::clone(&entry.job.function_name)).or_default();
+            function.due.insert(priority, entry);
+        }
+    }
+
+    /// Returns the function whose job starts next, or `None` if no due job can get a slot.
     ///
-    /// A function that fails at once always has the fewest, and would get every start. So healthy functions go first,
-    /// as long as they leave enough places for the others to draw level.
-    fn next_share(&mut self, functions: usize) -> Option<&mut Share> {
-        let free = RECOVERIES - self.shares.values().map(|share| share.running).sum::<usize>();
-        let busy = self.shares.values().filter(|share| share.running > 0).count();
-        let reserved = functions.saturating_sub(busy).min(MOST_RESERVED);
-        let backlogs = Vec::from_iter(self.shares.values().filter(|it| !it.ready.is_empty()).map(|it| it.running));
-        let lead = |share: &Share| backlogs.iter().map(|other| share.running.saturating_sub(*other)).sum::<usize>();
-        let has_room = |share: &Share| free > if share.running == 0 { 0 } else { reserved + lead(share) };
-        let candidates = self.shares.values_mut().filter(|share| !share.ready.is_empty() && has_room(share));
-        candidates.min_by_key(|share| (!share.is_healthy, share.running, share.last_start))
+    /// The function with the fewest running jobs goes first, and equals take turns. But a function that fails at once
+    /// always has the fewest, and would get every start. So healthy functions go before all others.
+    fn choose_function(&mut self, function_count: usize) -> Option<&mut FunctionJobs> {
+        let slots = self.slot_usage(function_count);
+        self.functions
+            .values_mut()
+            .filter(|function| function.has_due_jobs() && slots.has_slot_for(function))
+            .min_by_key(|function| (!function.is_healthy, function.running, function.last_started_at))
+    }
+
+    fn slot_usage(&self, function_count: usize) -> SlotUsage {
+        let running: usize = self.functions.values().map(|function| function.running).sum();
+        let busy_functions = self.functions.values().filter(|function| function.running > 0).count();
+        let idle_functions = function_count.saturating_sub(busy_functions);
+        let contenders = self.functions.values().filter(|function| function.has_due_jobs());
+
+        SlotUsage {
+            free: SLOTS - running,
+            reserved: idle_functions.min(MAX_RESERVED_SLOTS),
+            running_of_contenders: contenders.map(|function| function.running).collect(),
+        }
+    }
+}
+
+impl FunctionJobs {
+    fn has_due_jobs(&self) -> bool {
+        !self.due.is_empty()
+    }
+}
+
+impl SlotUsage {
+    /// Returns whether this function may start another job.
+    ///
+    /// A function without a running job may take any free slot. Any other has to leave the reserved slots free, and
+    /// enough further ones for each contender to run as many jobs as it does.
+    fn has_slot_for(&self, function: &FunctionJobs) -> bool {
+        if function.running == 0 {
+            return self.free > 0;
+        }
+        let needed_by_contenders: usize =
+            self.running_of_contenders.iter().map(|running| function.running.saturating_sub(*running)).sum();
+        self.free > self.reserved + needed_by_contenders
     }
 }
 
 impl Ticket {
     pub(super) fn has_ended(&self) -> bool {
-        Arc::weak_count(&self.begun) == 0
+        Arc::weak_count(&self.has_started) == 0
     }
 
-    /// Returns whether it has been due for this long without beginning.
-    pub(super) fn is_late_by(&self, time: Duration) -> bool {
-        self.begun.get().is_none() && self.due_at.elapsed() >= time
+    /// Returns whether the job has been due for this long without starting.
+    pub(super) fn is_late_by(&self, delay: Duration) -> bool {
+        !self.has_started.load(Relaxed) && self.due_at.elapsed() >= delay
     }
 }

@@ -1,14 +1,21 @@
-//! Stuck keys, which no recovery can finish: detecting, logging and marking them.
+//! Detects and reports [stuck keys](../../../../ARCHITECTURE.md#glossary), whose work no recovery can finish.
+//!
+//! The scan's examiner looks for an [`Obstacle`] in each partially completed record, and passes it to [`report`]. That
+//! logs the key, and writes the reason to the record as its *stuck mark*, which `idempotency list` shows. The mark is
+//! stored as the record's lifetime, so the next claim removes it.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::findings::{Finding, REMINDER};
+use super::{
+    abandoned::AbandonedRecord,
+    finding::{Finding, StuckMark, StuckWarning},
+    reporter::REMINDER_INTERVAL,
+};
 use crate::{
     observe::Event,
     run::{
-        journal::Journal,
         rules::{
             clock,
             policy::{Policy, Retries},
@@ -16,107 +23,138 @@ use crate::{
         state::engine::Engine,
     },
     store::{
-        Fenced, Record, RecordId, StoreError, StoredStep, Token,
+        Fenced, StoredStep,
         lifetime::{Kept, Stuck},
-        steps::{Flag, Owner},
+        steps::Flag,
     },
 };
 
-/// Twice the longest backoff of a recovery. Outer work that has not tried its nested key for this long has stopped.
-const OUTER_PAUSE: Duration = Duration::from_secs(2 * 60 * 60);
+/// Outer work that has not retried its nested key for this long has stopped. This is twice the longest backoff between
+/// two recoveries.
+const OUTER_WORK_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// What keeps a recovery from finishing a record.
 pub(super) struct Obstacle<'a> {
     reason: Stuck,
+    /// The name of the step that is in the way, if the reason concerns one step.
     step: Option<&'a str>,
-    /// Whether a recovery has failed at this step, so no further recovery starts. Only an actual call confirms the
-    /// obstacle, because a function may skip the step.
+    /// Whether a recovery has already failed at that step, so that no further recovery starts. Only an actual call
+    /// confirms an obstacle, because the recovery function may skip the step.
     pub(super) is_confirmed: bool,
 }
 
 impl<'a> Obstacle<'a> {
-    /// Returns the obstacle for a record's recovery function. The record has been abandoned for `since`.
-    pub(super) fn of(
-        policy: &Policy,
-        owner: &Owner,
-        (record, since): (&Record, Duration),
-        journal: &'a Journal,
-        mark: Option<Stuck>,
-    ) -> Option<Self> {
-        let is_recover_from = policy.kind(None).is_none_or(|kind| kind.name != owner.name);
-        let of_step = |step: &'a StoredStep| {
-            // Each command of an operator allows one more try, for example with a corrected function.
-            let is_confirmed = step.flags.has(Flag::Rejected) && !record.is_resumed();
-            let reason = match policy.retries {
-                _ if is_confirmed && step.flags.has(Flag::Settled) => Stuck::WrongResult,
-                _ if !step.is_in_doubt() || step.flags.has(Flag::Tolerated) => return None,
-                Retries::Refuse if is_recover_from => Stuck::Blocked,
-                // The function of `recover` need not call the step at all.
-                _ if is_too_old(policy, step, since) && (is_recover_from || is_confirmed) => Stuck::StepTooOld,
-                _ => return None,
-            };
-            Some(Self { reason, step: Some(step.name()), is_confirmed })
-        };
-        // Recoveries continue, because the callback may give a different verdict next time.
-        let by_callback = mark.filter(|mark| *mark == Stuck::Blocked && matches!(policy.retries, Retries::Ask(_)));
-        let of_steps = journal.stored_steps().filter_map(of_step).min_by_key(|obstacle| !obstacle.is_confirmed);
-        of_steps.or(by_callback.map(Self::from))
-    }
-}
-
-impl From<Stuck> for Obstacle<'_> {
-    fn from(reason: Stuck) -> Self {
+    /// Creates an obstacle that concerns the whole record.
+    pub(super) fn of_record(reason: Stuck) -> Self {
         Self { reason, step: None, is_confirmed: false }
     }
+
+    /// Returns what keeps the recovery function with this name from finishing the record, if anything does.
+    ///
+    /// `policy` is that of the engine that has the function, and `mark` is the record's current stuck mark.
+    pub(super) fn find(
+        abandoned: &'a AbandonedRecord,
+        policy: &Policy,
+        function_name: &str,
+        mark: Option<Stuck>,
+    ) -> Option<Self> {
+        let obstacles = abandoned.steps.iter().filter_map(|step| Self::of_step(step, abandoned, policy, function_name));
+
+        // A confirmed obstacle takes precedence, because it stops further recoveries.
+        if let Some(obstacle) = obstacles.min_by_key(|obstacle| !obstacle.is_confirmed) {
+            return Some(obstacle);
+        }
+
+        // A recovery marks the record if the `ask` callback blocks it. That obstacle is never confirmed, because the
+        // callback may give a different verdict next time.
+        let is_blocked_by_callback = mark == Some(Stuck::Blocked) && matches!(policy.retries, Retries::Ask(_));
+        is_blocked_by_callback.then_some(Self::of_record(Stuck::Blocked))
+    }
+
+    fn of_step(
+        step: &'a StoredStep,
+        abandoned: &AbandonedRecord,
+        policy: &Policy,
+        function_name: &str,
+    ) -> Option<Self> {
+        // Each command of an operator allows one more try, for example with a corrected function.
+        let is_confirmed = step.flags.has(Flag::Rejected) && !abandoned.record.is_resumed();
+        let obstacle = |reason| Self { reason, step: Some(step.name()), is_confirmed };
+
+        if is_confirmed && step.flags.has(Flag::Settled) {
+            return Some(obstacle(Stuck::WrongResult));
+        }
+
+        // The other reasons forbid repeating a step, so they matter only if the work needs that step.
+        let needs_repeat = step.is_in_doubt() && !step.flags.has(Flag::Tolerated);
+        if !needs_repeat {
+            return None;
+        }
+
+        let is_recover_from = policy.kind(None).is_none_or(|kind| *kind.name != *function_name);
+        if is_recover_from && matches!(policy.retries, Retries::Refuse) {
+            return Some(obstacle(Stuck::Blocked));
+        }
+
+        // A `recover` function need not call the step at all, so its age counts only after a recovery has tried.
+        let is_called = is_recover_from || is_confirmed;
+        if is_called && is_too_old_to_repeat(step, abandoned, policy) {
+            return Some(obstacle(Stuck::StepTooOld));
+        }
+        None
+    }
 }
 
-/// Returns whether this is a nested key that the work around it keeps trying, and can still finish.
-pub(super) fn awaits_outer_work(policy: &Policy, record: &Record, since: Duration, journal: &Journal) -> bool {
-    let is_obstacle = |step: &StoredStep| {
-        step.is_in_doubt() && is_too_old(policy, step, since) || step.flags.has(Flag::Settled) && !record.is_resumed()
-    };
-    record.token.is_nested()
-        && since < policy.recover_after.saturating_add(OUTER_PAUSE)
-        && !journal.stored_steps().any(is_obstacle)
+/// Returns whether the record is that of a nested key, which the outer work keeps retrying and can still finish.
+pub(super) fn awaits_outer_work(abandoned: &AbandonedRecord, policy: &Policy) -> bool {
+    let is_still_retried = abandoned.abandoned_for < policy.recover_after.saturating_add(OUTER_WORK_TIMEOUT);
+    abandoned.record.token.is_nested()
+        && is_still_retried
+        && !abandoned.steps.iter().any(|step| stops_outer_work(step, abandoned, policy))
 }
 
-fn is_too_old(policy: &Policy, step: &StoredStep, abandoned_for: Duration) -> bool {
-    abandoned_for >= policy.repeat_steps_for
-        || step.begun_at.is_some_and(|at| at <= clock::ago(policy.repeat_steps_for))
+/// Returns whether no retry by the outer work can get past this step of a nested key.
+fn stops_outer_work(step: &StoredStep, abandoned: &AbandonedRecord, policy: &Policy) -> bool {
+    if step.is_in_doubt() && is_too_old_to_repeat(step, abandoned, policy) {
+        return true;
+    }
+    // An attempt has run since an operator settled the step, and has not been able to read the result.
+    step.flags.has(Flag::Settled) && !abandoned.record.is_resumed()
 }
 
-/// Logs a stuck key, and marks its record for `idempotency list`.
+/// Returns whether a step is older than `repeat_steps_for`. Even an undated step began before its record was abandoned.
+fn is_too_old_to_repeat(step: &StoredStep, abandoned: &AbandonedRecord, policy: &Policy) -> bool {
+    abandoned.abandoned_for >= policy.repeat_steps_for
+        || step.begun_at.is_some_and(|begun_at| begun_at <= clock::ago(policy.repeat_steps_for))
+}
+
+/// Logs a stuck key if a warning is due, and marks its record for `idempotency list`.
 pub(super) async fn report(
     engine: &Engine,
     finding: &mut Finding,
-    (id, record): (&RecordId, &Record),
-    obstacle: Option<Obstacle<'_>>,
+    abandoned: &AbandonedRecord,
+    obstacle: Obstacle<'_>,
 ) {
-    let Some(Obstacle { reason, step, .. }) = obstacle else { return };
-    if finding.logged.is_none_or(|(logged, at)| logged != reason || at.elapsed() >= REMINDER) {
-        finding.logged = Some((reason, Instant::now()));
-        engine.warnings.emit(&Event::KeyStuck { id, reason: reason.name(), step });
-    }
-    // Do not mark a record that its layer wants to expire, because the mark would keep it. Marks only increase, so
-    // scans with different options converge on one reason.
-    if !matches!(Kept::of(&finding.summary), Kept::For(_))
-        && finding.mark(record) < Some(reason)
-        && let Ok(Some(Fenced::Applied)) = keep(engine, id, record.token, Kept::Stuck(reason)).await
-    {
-        finding.marked = Some((record.token, reason));
-    }
-}
+    let Obstacle { reason, step, .. } = obstacle;
 
-/// Changes how long an abandoned record is kept, and nothing else. Returns `None` if the store cannot do that.
-pub(super) async fn keep(
-    engine: &Engine,
-    id: &RecordId,
-    token: Token,
-    kept: Kept,
-) -> Result<Option<Fenced>, StoreError> {
-    let Some(call) = engine.store.as_inspect().and_then(|store| store.keep_abandoned(id, token, kept.lifetime()))
-    else {
-        return Ok(None);
-    };
-    engine.with_timeout("renew", call).await.map(Some)
+    let is_warning_due = finding
+        .last_stuck_warning
+        .is_none_or(|warning| warning.reason != reason || warning.logged_at.elapsed() >= REMINDER_INTERVAL);
+    if is_warning_due {
+        finding.last_stuck_warning = Some(StuckWarning { reason, logged_at: Instant::now() });
+        engine.warnings.emit(&Event::KeyStuck { id: &abandoned.id, reason: reason.name(), step });
+    }
+
+    // A mark would keep a record that its layer wants to expire.
+    let has_ttl = matches!(Kept::of(&finding.summary), Kept::For(_));
+    // Marks only increase, so that scans with different options converge on one reason.
+    let raises_mark = finding.stuck_mark(&abandoned.record).is_none_or(|mark| mark < reason);
+    if has_ttl || !raises_mark {
+        return;
+    }
+
+    let written = abandoned.set_lifetime(engine, Kept::Stuck(reason)).await;
+    if let Ok(Some(Fenced::Applied)) = written {
+        finding.written_mark = Some(StuckMark { token: abandoned.record.token, reason });
+    }
 }

@@ -1,4 +1,9 @@
-//! Pages through one of the store's listings repeatedly, and sleeps between pages.
+//! Pages through one of the store's listings again and again, to find abandoned records.
+//!
+//! The [recovery scan](../../../../ARCHITECTURE.md#glossary) has a [`Walk`] for each [`Listing`]. Every store can list
+//! all its records, but that takes hours in a large table. So a SQL store also *marks* the records that may have
+//! unfinished work, and has further listings that an index finds quickly. Each walk decides when its next page is due,
+//! so that the scan leaves the store to the application most of the time.
 
 use std::time::Duration;
 
@@ -15,37 +20,40 @@ use crate::{
     timeout::with_timeout,
 };
 
-/// The number of records that one call of the store reads, and the time limit for that.
-pub(super) const PAGE: usize = 1000;
+/// The number of records that one call of the store reads.
+pub(super) const PAGE_SIZE: usize = 1000;
+
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// After a page, the scan sleeps this many times as long as the page took, up to a limit.
-const REST: u32 = 50;
-const LONGEST_REST: Duration = Duration::from_secs(5);
+/// After this many failures of the same page, a walk continues elsewhere.
+const MAX_TRIES: u32 = 3;
 
-/// If the marked listing finds nearly everything, the other listings sleep this long after each page.
-const SLOW_REST: Duration = Duration::from_secs(60);
+/// After it has called the store, the scan sleeps this many times as long as that took, up to [`MAX_SLEEP`].
+const SLEEP_FACTOR: u32 = 50;
+const MAX_SLEEP: Duration = Duration::from_secs(5);
 
-/// Their sleep is at most this time divided by the number of pages so far. A million records then take half a day, and
-/// ten million take a day.
-const SLOW_PASS: Duration = Duration::from_secs(6 * 60 * 60);
+/// The time between two pages of a [fallback listing](Walk::is_fallback).
+const FALLBACK_PAGE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How old the records of [`List::Earlier`] may be. Another instance that has backed off may not have read those of its
-/// last hour when it is stopped.
-const EARLIER: Duration = Duration::from_secs(2 * 60 * 60);
+/// In a large table, the time between two pages of a fallback listing shrinks to this time divided by the number of
+/// pages so far. A million records then take half a day, and ten million take a day.
+const FALLBACK_TIME_SCALE: Duration = Duration::from_secs(6 * 60 * 60);
 
-/// How old the records of the first pass over the new ones may be. That covers the crash before a restart.
-const FIRST_NEW: Duration = Duration::from_secs(10 * 60);
+/// How far the first pass over [`Listing::New`] looks back. That covers the crash before a restart.
+const FIRST_LOOKBACK: Duration = Duration::from_secs(10 * 60);
 
-/// How far the passes over the new records overlap, because a claim and a listing take time.
+/// How much further [`Listing::Earlier`] looks back. Another instance that had backed off may have been stopped before
+/// it read the records of its last hour.
+const EARLIER_LOOKBACK: Duration = Duration::from_secs(2 * 60 * 60);
+
+/// How far the passes over new records overlap, because a claim and a listing take time.
 const OVERLAP: Duration = Duration::from_secs(5);
-
-/// A page is skipped after this many failures.
-const TRIES: u32 = 3;
 
 /// Which records a walk reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum List {
+pub(super) enum Listing {
+    /// All records. This is the only listing of a store without marks.
+    All,
     /// The records that a SQL store has marked. These include all partially completed records, except those written by
     /// another version or configuration.
     Marked,
@@ -53,189 +61,265 @@ pub(super) enum List {
     /// completed work.
     KeptLonger,
     /// The records that were claimed under this retention since the previous pass, as soon as their first lease has
-    /// ended. PostgreSQL has not marked a plain run that crashed before a renewal, but its `purge_at` shows its age.
-    New {
-        retention: Duration,
-    },
-    /// The records that are too old for the first pass of `New`. They are read once, and in a walk of their own,
-    /// because hours of traffic would otherwise delay the report of a recent crash.
-    Earlier {
-        retention: Duration,
-    },
-    All,
+    /// ended. PostgreSQL has not marked a plain run that crashed before its first renewal, so only this finds it soon.
+    New { retention: Duration },
+    /// The records that were claimed under this retention, and are too old for the first pass over `New`. They get one
+    /// pass in a walk of their own, because hours of traffic would otherwise delay the report of a recent crash.
+    Earlier { retention: Duration },
 }
 
-/// The options of the engines that a walk depends on.
+/// Identifies one pass over a listing, from its first page to its last.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Times {
-    /// The time between the starts of two passes.
-    pub(super) pause: Duration,
-    /// The longest retention.
+pub(super) struct Pass {
+    pub(super) listing: Listing,
+    /// The number of the pass within its walk, from 1.
+    pub(super) number: u64,
+}
+
+/// The options of the scan's engines that a walk depends on.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Timing {
+    /// The shortest time between the starts of two passes.
+    pub(super) interval: Duration,
+    /// The longest retention of any engine.
     pub(super) retention: Duration,
-    /// The longest lease.
+    /// The longest lease of any engine.
     pub(super) lease: Duration,
 }
 
-/// The position in a list.
+/// The scan's progress through one listing.
 #[derive(Debug)]
 pub(super) struct Walk {
-    pub(super) list: List,
-    /// When the next page is read.
-    pub(super) due: Instant,
-    /// Counts the passes over the list.
-    pub(super) pass: u64,
-    /// Whether the store has the lists of a SQL store.
-    has_marks: bool,
-    next: Next,
-    /// Whether this pass has skipped records.
-    has_skipped: bool,
-    created: Instant,
-    /// When this pass began.
-    begun: Instant,
-    /// When the last complete pass began.
-    covered: Option<Instant>,
-    pages: u32,
+    listing: Listing,
+    /// When the next page should be read.
+    pub(super) due_at: Instant,
+    position: Position,
+    /// How often in a row the page at `position` has failed.
     failures: u32,
+    /// Whether the store is known to mark records.
+    store_has_marks: bool,
+    created_at: Instant,
+
+    pass_number: u64,
+    pass_started_at: Instant,
+    pages_in_pass: u32,
+    /// Whether the current pass has jumped over records, and so cannot be complete.
+    has_skipped: bool,
+    last_complete_pass_started_at: Option<Instant>,
 }
 
+/// Where the next page of a walk begins.
 #[derive(Debug)]
-enum Next {
-    First,
-    Anywhere,
+enum Position {
+    /// At the first record, which starts a new pass.
+    Start,
+    /// At a random record.
+    Random,
     After(Cursor),
 }
 
-/// The abandoned records of a page.
-pub(super) struct Read {
+/// What a walk has learned from one page.
+pub(super) struct WalkedPage {
+    /// The page's abandoned records.
     pub(super) records: Vec<Summary>,
-    /// Whether it ends a pass over the whole list.
-    pub(super) ends_pass: bool,
+    /// Whether this is the last page of a pass that has skipped nothing.
+    pub(super) completes_pass: bool,
     pub(super) marks: Marks,
 }
 
+impl Listing {
+    /// Returns whether later passes leave out a record although it is still abandoned.
+    pub(super) fn shows_records_once(self) -> bool {
+        matches!(self, Self::New { .. } | Self::Earlier { .. })
+    }
+}
+
 impl Walk {
-    pub(super) fn new(list: List) -> Self {
+    /// Creates a walk whose first page is due now.
+    pub(super) fn new(listing: Listing) -> Self {
         let now = Instant::now();
-        let has_marks = list != List::All;
-        let next = Next::First;
         Self {
-            list,
-            due: now,
-            pass: 0,
-            has_marks,
-            next,
-            has_skipped: false,
-            created: now,
-            begun: now,
-            covered: None,
-            pages: 0,
+            listing,
+            due_at: now,
+            position: Position::Start,
             failures: 0,
+            // The scan reads the other listings only from a store that has marks.
+            store_has_marks: listing != Listing::All,
+            created_at: now,
+            pass_number: 0,
+            pass_started_at: now,
+            pages_in_pass: 0,
+            has_skipped: false,
+            last_complete_pass_started_at: None,
         }
     }
 
-    /// Returns whether the list needs no further pass.
+    pub(super) fn listing(&self) -> Listing {
+        self.listing
+    }
+
+    pub(super) fn current_pass(&self) -> Pass {
+        Pass { listing: self.listing, number: self.pass_number }
+    }
+
+    /// Returns whether the listing needs no further pass.
     pub(super) fn has_ended(&self) -> bool {
-        matches!(self.list, List::Earlier { .. }) && self.covered.is_some()
+        matches!(self.listing, Listing::Earlier { .. }) && self.last_complete_pass_started_at.is_some()
     }
 
-    /// Ends the pause between two passes.
-    pub(super) fn hurry(&mut self) {
-        if let Next::First = self.next {
-            self.due = Instant::now();
-        }
-    }
-
-    /// Returns whether this is the list in which crashed work appears first, and its pass began at `time` or later.
+    /// Returns whether the current pass shows the work of all crashed runs whose lease had ended by `time`.
     pub(super) fn covers_crashes_until(&self, time: Instant) -> bool {
-        (self.list == List::Marked || !self.has_marks) && self.begun >= time
+        let is_main_listing = self.listing == Listing::Marked || !self.store_has_marks;
+        is_main_listing && self.pass_started_at >= time
     }
 
-    /// Reads the next page.
-    pub(super) async fn read(
+    /// Makes the next pass due now, unless a pass is under way.
+    pub(super) fn hasten_next_pass(&mut self) {
+        if matches!(self.position, Position::Start) {
+            self.due_at = Instant::now();
+        }
+    }
+
+    /// Reads the next page, and schedules the one after it. A failure is logged to `warnings`.
+    pub(super) async fn read_page(
         &mut self,
-        (store, warnings): (&dyn Inspect, &Throttle),
-        times: Times,
-    ) -> Result<Read, StoreError> {
-        let pause = times.pause;
-        let start = Instant::now();
-        if let Next::First = self.next {
-            self.pass += 1;
-            self.begun = start;
-            self.pages = 0;
-            self.has_skipped = false;
+        store: &dyn Inspect,
+        warnings: &Throttle,
+        timing: Timing,
+    ) -> Result<WalkedPage, StoreError> {
+        let started_at = Instant::now();
+        if matches!(self.position, Position::Start) {
+            self.start_pass(started_at);
         }
-        let after = if let Next::After(cursor) = &self.next { Some(cursor) } else { None };
-        let mut filter = Filter::new().abandoned().part(self.part(times));
+
+        let mut filter = Filter::new().abandoned().part(self.part_to_list(timing));
         filter.for_recovery = true;
-        let listed = with_timeout(warnings, || PAGE_TIMEOUT, "list", store.list(&filter, after, PAGE)).await;
-        let page = listed.inspect_err(|_| self.fail(pause))?;
-        self.pages = self.pages.saturating_add(1);
+        let after = match &self.position {
+            Position::After(cursor) => Some(cursor),
+            Position::Start | Position::Random => None,
+        };
+        let result = with_timeout(warnings, || PAGE_TIMEOUT, "list", store.list(&filter, after, PAGE_SIZE)).await;
+        let page = match result {
+            Ok(page) => page,
+            Err(error) => {
+                self.handle_failure(timing.interval);
+                return Err(error);
+            }
+        };
+
+        self.pages_in_pass = self.pages_in_pass.saturating_add(1);
         self.failures = 0;
-        self.has_marks |= page.marks != Marks::None;
-        self.due = rest_after(start);
-        let ends_pass = page.next.is_none() && !self.has_skipped;
+        self.store_has_marks |= page.marks != Marks::None;
+        self.due_at = end_of_sleep_after(started_at);
+
+        let completes_pass = page.next.is_none() && !self.has_skipped;
         match page.next {
-            // Jump to a random position. Instances may exit before a pass ends, so if each started at the beginning,
-            // none would ever reach the end.
-            Some(_) if self.list == List::All && (self.pass, self.pages) == (1, 1) => self.skip(),
-            Some(cursor) => {
-                self.next = Next::After(cursor);
-                if self.has_marks && matches!(self.list, List::All | List::KeptLonger) {
-                    self.due = self.due.max(start + SLOW_REST.min(SLOW_PASS / self.pages));
-                }
-            }
-            None => {
-                self.next = Next::First;
-                if ends_pass {
-                    self.due = self.due.max(self.begun + pause);
-                    self.covered = Some(self.begun);
-                }
-            }
+            Some(cursor) => self.continue_pass(cursor, started_at),
+            None => self.end_pass(timing.interval),
         }
-        Ok(Read { records: page.records, ends_pass, marks: page.marks })
+        Ok(WalkedPage { records: page.records, completes_pass, marks: page.marks })
     }
 
-    fn part(&self, Times { retention, lease, .. }: Times) -> Part {
-        match (self.list, &self.next) {
-            (List::Marked, _) => Part::PurgedIn(MARKED),
-            (List::KeptLonger, _) => Part::PurgedIn(retention..Duration::MAX),
-            (List::New { retention }, _) => {
-                let youngest = self.begun.elapsed() + lease;
-                let oldest =
-                    lease + self.covered.map_or(self.created.elapsed() + FIRST_NEW, |at| at.elapsed() + OVERLAP);
-                Part::PurgedIn(retention.saturating_sub(oldest)..retention.saturating_sub(youngest))
+    fn start_pass(&mut self, now: Instant) {
+        self.pass_number += 1;
+        self.pass_started_at = now;
+        self.pages_in_pass = 0;
+        self.has_skipped = false;
+    }
+
+    /// Returns the part of the store's records from which the next page comes.
+    fn part_to_list(&self, timing: Timing) -> Part {
+        match self.listing {
+            Listing::All => match self.position {
+                Position::Random => Part::FromAnywhere { random: random_u64(), retention: timing.retention },
+                Position::Start | Position::After(_) => Part::All,
+            },
+            Listing::Marked => Part::PurgedIn(MARKED),
+            Listing::KeptLonger => Part::PurgedIn(timing.retention..Duration::MAX),
+            Listing::New { retention } => {
+                // A record that is younger than a lease cannot be abandoned yet, so a later pass reads it.
+                let min_age = self.pass_started_at.elapsed() + timing.lease;
+                let lookback = match self.last_complete_pass_started_at {
+                    Some(started_at) => started_at.elapsed() + OVERLAP,
+                    None => self.created_at.elapsed() + FIRST_LOOKBACK,
+                };
+                unmarked_records(min_age, timing.lease + lookback, retention)
             }
-            (List::Earlier { retention }, _) => {
-                let youngest = self.created.elapsed() + lease + FIRST_NEW - OVERLAP;
-                Part::PurgedIn(retention.saturating_sub(youngest + EARLIER)..retention.saturating_sub(youngest))
+            Listing::Earlier { retention } => {
+                let min_age = self.created_at.elapsed() + timing.lease + FIRST_LOOKBACK - OVERLAP;
+                unmarked_records(min_age, min_age + EARLIER_LOOKBACK, retention)
             }
-            (List::All, Next::Anywhere) => {
-                // The other bits of a UUID are not all random.
-                let (high, low) = random_uuid().as_u64_pair();
-                Part::FromAnywhere { random: high ^ low.rotate_left(32), retention }
-            }
-            (List::All, _) => Part::All,
         }
     }
 
-    fn fail(&mut self, pause: Duration) {
-        self.due = Instant::now() + pause;
+    /// Moves on after a page that is not the last one.
+    fn continue_pass(&mut self, cursor: Cursor, page_started_at: Instant) {
+        // Instances may exit before a pass ends. If each read from the beginning, none would ever reach the end.
+        let is_very_first_page = self.pass_number == 1 && self.pages_in_pass == 1;
+        if self.listing == Listing::All && is_very_first_page {
+            self.jump_to_random_position();
+            return;
+        }
+
+        self.position = Position::After(cursor);
+        if self.is_fallback() {
+            let page_interval = FALLBACK_PAGE_INTERVAL.min(FALLBACK_TIME_SCALE / self.pages_in_pass);
+            self.due_at = self.due_at.max(page_started_at + page_interval);
+        }
+    }
+
+    /// Returns whether this listing may be read slowly, because [`Listing::Marked`] finds nearly everything.
+    fn is_fallback(&self) -> bool {
+        self.store_has_marks && matches!(self.listing, Listing::All | Listing::KeptLonger)
+    }
+
+    /// Returns to the start after the last page. If the pass has skipped records, the next one follows at once.
+    fn end_pass(&mut self, interval: Duration) {
+        self.position = Position::Start;
+        if !self.has_skipped {
+            self.due_at = self.due_at.max(self.pass_started_at + interval);
+            self.last_complete_pass_started_at = Some(self.pass_started_at);
+        }
+    }
+
+    /// Schedules another try of a failed page, or leaves that page if it keeps failing.
+    fn handle_failure(&mut self, interval: Duration) {
+        self.due_at = Instant::now() + interval;
         self.failures += 1;
-        if self.failures >= TRIES {
-            self.failures = 0;
-            // A server may accept only the positions that it has returned, so a failed jump leads to the beginning.
-            let may_jump = self.list == List::All && !matches!(self.next, Next::Anywhere);
-            if may_jump { self.skip() } else { self.next = Next::First }
+        if self.failures < MAX_TRIES {
+            return;
+        }
+        self.failures = 0;
+
+        // A server may accept only the cursors that it has returned, so a failed jump leads back to the start.
+        let has_jump_failed = matches!(self.position, Position::Random);
+        if self.listing == Listing::All && !has_jump_failed {
+            self.jump_to_random_position();
+        } else {
+            self.position = Position::Start;
         }
     }
 
-    fn skip(&mut self) {
-        self.next = Next::Anywhere;
+    fn jump_to_random_position(&mut self) {
+        self.position = Position::Random;
         self.has_skipped = true;
     }
 }
 
-/// Returns when the scan continues after work that started at `start`.
-pub(super) fn rest_after(start: Instant) -> Instant {
-    Instant::now() + (start.elapsed() * REST).min(LONGEST_REST)
+/// Returns when the scan continues after store calls that began at `started_at`. A slower store gets a longer break.
+pub(super) fn end_of_sleep_after(started_at: Instant) -> Instant {
+    Instant::now() + (started_at.elapsed() * SLEEP_FACTOR).min(MAX_SLEEP)
+}
+
+/// Selects the unmarked records that were claimed under this retention, and whose age is within these bounds.
+///
+/// The `purge_at` of an unmarked record lies one retention after its claim, and so shows the record's age.
+fn unmarked_records(min_age: Duration, max_age: Duration, retention: Duration) -> Part {
+    Part::PurgedIn(retention.saturating_sub(max_age)..retention.saturating_sub(min_age))
+}
+
+fn random_u64() -> u64 {
+    // Each half of a UUID has a few fixed bits, so the halves are combined such that those bits do not meet.
+    let (high, low) = random_uuid().as_u64_pair();
+    high ^ low.rotate_left(32)
 }

@@ -1,0 +1,236 @@
+//! [`Finding`], what the [recovery scan](../../../../ARCHITECTURE.md#glossary) remembers about one abandoned record.
+//!
+//! The scan has two sources for that. A listing gives a cheap [`Summary`] without the steps, which only suggests how
+//! urgent the record is, and so chooses its [`Lane`]. The examiner then reads the record, and sets its [`Status`].
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{
+    lanes::{Lane, Lanes},
+    process::Registration,
+    queue::Ticket,
+    walk::{Listing, Pass},
+};
+use crate::store::{
+    Record, Summary, Token,
+    lifetime::{Kept, Stuck, expiry_without_work},
+};
+
+/// How much the times in two listings of the same record may differ, although the record has not changed.
+const LISTING_TOLERANCE: Duration = Duration::from_secs(5);
+
+/// An abandoned record that a listing has shown.
+pub(super) struct Finding {
+    /// What the latest listing has shown of the record.
+    pub(super) summary: Summary,
+    /// When the store returned `summary`.
+    listed_at: Instant,
+    /// The latest pass that has shown the record, in the listing that will show when the record is gone.
+    last_seen_in: Pass,
+    /// The record's age at `listed_at`. If the store does not know ages, this is the highest lower bound so far.
+    age_when_listed: Duration,
+    /// When a listing first showed the record.
+    pub(super) found_at: Instant,
+
+    pub(super) status: Status,
+    /// The lane in which the record waits to be examined. Its entries in any other lane are outdated.
+    pub(super) lane: Option<Lane>,
+
+    /// The latest recovery that this scan has scheduled for the record.
+    pub(super) ticket: Option<Ticket>,
+    /// Tells the other scans of this process that this one has the record's recovery function.
+    pub(super) duty: Option<Registration>,
+    /// Whether a recovery has failed, or could not start in time. The record is overdue from then on.
+    pub(super) has_missed_recovery: bool,
+
+    /// The stuck mark that this scan has written to the record, which `summary` may not show yet.
+    pub(super) written_mark: Option<StuckMark>,
+    pub(super) last_stuck_warning: Option<StuckWarning>,
+}
+
+/// What the scan concluded when it last examined a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Status {
+    /// The record has not been read yet, or its run may be alive.
+    Undecided,
+    /// The record is completed or gone, or has no work to finish and blocks no retry.
+    NothingToDo,
+    /// The plain run with this fencing token was interrupted, so its retries are blocked.
+    Blocked { token: Token, read_at: Instant },
+    /// The record has no work to finish, but `OnAbandoned::Refuse` or `ask` blocks its retries.
+    Refused { is_stuck: bool },
+    /// The record has a step or a commit that may have had a side effect.
+    PartiallyCompleted(UnfinishedWork),
+    /// The record cannot be read, so it may have steps. Only a listing can tell whether it is still abandoned.
+    Unreadable { is_overdue: bool },
+}
+
+/// How urgently a partially completed record needs attention.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct UnfinishedWork {
+    /// Whether a retry or a recovery should have finished the work by now.
+    pub(super) is_overdue: bool,
+    /// Whether no recovery can finish the work.
+    pub(super) is_stuck: bool,
+    /// Whether the work has steps, and not only commits.
+    pub(super) has_steps: bool,
+}
+
+/// The reason for which a record was marked as stuck, and the fencing token that it had then.
+#[derive(Clone, Copy)]
+pub(super) struct StuckMark {
+    pub(super) token: Token,
+    pub(super) reason: Stuck,
+}
+
+/// Why and when a key was logged as stuck.
+#[derive(Clone, Copy)]
+pub(super) struct StuckWarning {
+    pub(super) reason: Stuck,
+    pub(super) logged_at: Instant,
+}
+
+/// What a listing shows to have happened to a record since the previous one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    None,
+    /// The record has another attempt number, so a run has claimed it.
+    Attempt,
+    /// The record is due for deletion, or expires later than before. A later expiry belongs to a later run.
+    Expiry,
+}
+
+/// What the listings show.
+impl Finding {
+    /// Creates the finding for a record that this pass has just shown for the first time.
+    pub(super) fn new(summary: Summary, pass: Pass) -> Self {
+        let now = Instant::now();
+        let age = summary.known_age().unwrap_or_default();
+        Self {
+            summary,
+            listed_at: now,
+            last_seen_in: pass,
+            age_when_listed: age,
+            found_at: now,
+            status: Status::Undecided,
+            lane: None,
+            ticket: None,
+            duty: None,
+            has_missed_recovery: false,
+            written_mark: None,
+            last_stuck_warning: None,
+        }
+    }
+
+    /// Replaces the summary with the one that this pass has just shown, and returns how the two differ.
+    pub(super) fn update(&mut self, summary: Summary, pass: Pass) -> Change {
+        let now = Instant::now();
+        let change = self.change_in(&summary);
+
+        let listed_age = summary.known_age().unwrap_or_default();
+        self.age_when_listed = if summary.age.is_some() { listed_age } else { listed_age.max(self.age()) };
+        self.summary = summary;
+        self.listed_at = now;
+
+        // The listing of marked records shows soonest that a record is gone, so no other listing takes its place until
+        // the record has been claimed again.
+        if pass.listing == Listing::Marked || change == Change::Attempt || !self.has_scan_mark() {
+            self.last_seen_in = pass;
+        }
+        change
+    }
+
+    fn change_in(&self, new_summary: &Summary) -> Change {
+        if new_summary.attempt != self.summary.attempt {
+            return Change::Attempt;
+        }
+
+        let expires_in = expiry_without_work(new_summary);
+        let expected_at_most = self.expiry_without_work().saturating_add(LISTING_TOLERANCE);
+        let expires_later = expires_in != Duration::MAX && expires_in > expected_at_most;
+        if expires_in.is_zero() || expires_later { Change::Expiry } else { Change::None }
+    }
+
+    /// Returns whether an earlier pass over the same listing has shown the record, but this pass has not.
+    pub(super) fn is_missing_from(&self, pass: Pass) -> bool {
+        self.last_seen_in.listing == pass.listing && self.last_seen_in.number < pass.number
+    }
+
+    /// Returns whether a SQL store is known to have marked the record for the scan.
+    pub(super) fn has_scan_mark(&self) -> bool {
+        self.last_seen_in.listing == Listing::Marked
+    }
+
+    /// Returns whether the summary is that of this record's attempt. Otherwise a claim has replaced the lifetime and
+    /// the stuck mark that the summary shows.
+    pub(super) fn is_summary_current(&self, record: &Record) -> bool {
+        self.summary.attempt == record.attempt
+    }
+
+    /// Returns the reason for which the record is marked as stuck, as far as this scan knows.
+    pub(super) fn stuck_mark(&self, record: &Record) -> Option<Stuck> {
+        let written = self.written_mark.filter(|mark| mark.token == record.token).map(|mark| mark.reason);
+        if self.is_summary_current(record) { written.max(self.summary.stuck) } else { written }
+    }
+
+    /// Returns a lower bound for the record's age.
+    pub(super) fn age(&self) -> Duration {
+        self.age_when_listed.saturating_add(self.listed_at.elapsed())
+    }
+
+    /// Returns the time until the store lets the record expire.
+    pub(super) fn expiry(&self) -> Duration {
+        self.summary.expires_in.saturating_sub(self.listed_at.elapsed())
+    }
+
+    /// Returns the time until the record expires or the scan deletes it, if it has no work to finish.
+    pub(super) fn expiry_without_work(&self) -> Duration {
+        expiry_without_work(&self.summary).saturating_sub(self.listed_at.elapsed())
+    }
+}
+
+/// When the record is examined.
+impl Finding {
+    /// Queues the record in this lane, unless it already waits in the same or a more urgent one.
+    pub(super) fn enqueue(&mut self, lane: Lane, lanes: &mut Lanes) {
+        if self.lane.is_none_or(|current| lane < current) {
+            self.lane = Some(lane);
+            lanes.push(lane, &self.summary);
+        }
+    }
+
+    /// Returns the lane for a record that is new or has changed, and of which only the summary is known.
+    pub(super) fn lane_by_summary(&self) -> Lane {
+        let may_have_work = match Kept::of(&self.summary) {
+            Kept::UntilFinished | Kept::ForLongRetention => true,
+            // `Refuse` and `ask` give this lifetime to every record, with or without steps.
+            Kept::ForEver => self.summary.steps_len.is_some_and(|length| length > 0),
+            Kept::For(_) | Kept::WithoutWork(_) | Kept::Stuck(_) => false,
+        };
+        if may_have_work { Lane::Recoverable } else { Lane::Unread }
+    }
+
+    /// Returns the lane in which a round examines the record again.
+    pub(super) fn lane_in_round(&self) -> Lane {
+        let may_be_recoverable = match self.status {
+            Status::PartiallyCompleted(work) => !work.is_stuck,
+            Status::Undecided => self.lane_by_summary() == Lane::Recoverable,
+            Status::NothingToDo | Status::Blocked { .. } | Status::Refused { .. } | Status::Unreadable { .. } => false,
+        };
+        let is_scheduled = self.ticket.as_ref().is_some_and(|ticket| !ticket.has_ended());
+        if may_be_recoverable && !is_scheduled { Lane::Recoverable } else { Lane::Waiting }
+    }
+
+    /// Returns whether this is the blocked key of an interrupted plain run.
+    pub(super) fn is_blocked(&self) -> bool {
+        matches!(self.status, Status::Blocked { .. })
+    }
+
+    /// Returns when the record of a blocked key was last read, or `None` if the key is not blocked.
+    pub(super) fn blocked_key_read_at(&self) -> Option<Instant> {
+        let Status::Blocked { read_at, .. } = self.status else { return None };
+        Some(read_at)
+    }
+}
