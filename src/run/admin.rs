@@ -6,7 +6,6 @@
 
 mod checks;
 pub(super) mod erase;
-#[allow(missing_docs, reason = "it is not part of the API")]
 pub mod listing;
 pub(super) mod settle;
 pub(super) mod status;

@@ -5,7 +5,7 @@
 //! * `amend` replaces a stored server error, on behalf of the `settle` command.
 //!
 //! Each command reads the record, and then writes with its [fencing token](../../../ARCHITECTURE.md#glossary). So the
-//! write has no effect if the key has got another record in between.
+//! write has no effect if the record was replaced in between.
 
 use std::{sync::Arc, time::Duration};
 
@@ -112,7 +112,7 @@ impl Coordinator {
         Ok(erased)
     }
 
-    /// Lists a page of a scope, and lists it again if the filter's `primary_check` finds the server to be read-only.
+    /// Lists a page of a scope. If the server is read-only, this makes the store find its primary, and lists again.
     ///
     /// After a failover, the old primary still serves reads, but lacks the newest records. Their responses would stay,
     /// although the result would say that nothing is left.
@@ -201,7 +201,7 @@ impl Coordinator {
             return Ok(Settled::Done);
         }
 
-        // If the store has executed the call twice, only the second execution was lost.
+        // A store that has executed the call twice reports it as lost, although the first execution has succeeded.
         let Some(current) = self.current_record(id).await? else { return Ok(Settled::Absent) };
         let is_amended = current.token == new_token && matches!(current.state, State::Completed(_));
         Ok(if is_amended { Settled::Done } else { Settled::unchanged(&current) })

@@ -50,6 +50,7 @@ impl AbandonedRecord {
         abandoned_for: Duration,
         receipts: &[StoredResponse],
     ) -> Result<Self, StoreError> {
+        // The steps are copied, because a `Journal` is not `Sync`, and the scan borrows this value across store calls.
         let steps: Vec<_> = Journal::of_record(&record, receipts)?.stored_steps().cloned().collect();
         let work = Work::of(&steps);
         let owner = record.steps.iter().chain(receipts).find_map(Owner::of);

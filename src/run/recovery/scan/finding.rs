@@ -27,7 +27,7 @@ pub(super) struct Finding {
     pub(super) summary: Summary,
     /// When the store returned `summary`.
     listed_at: Instant,
-    /// The latest pass that has shown the record, in the listing that will show when the record is gone.
+    /// The latest pass that has shown the record. If a later pass over that listing omits it, the record may be gone.
     last_seen_in: Pass,
     /// The record's age at `listed_at`. If the store does not know ages, this is the highest lower bound so far.
     age_when_listed: Duration,
@@ -92,7 +92,7 @@ pub(super) struct StuckWarning {
     pub(super) logged_at: Instant,
 }
 
-/// What a listing shows to have happened to a record since the previous one.
+/// How a record's summary differs from the one in the previous listing.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
     None,
@@ -149,7 +149,8 @@ impl Finding {
 
         let expires_in = expiry_without_work(new_summary);
         let expected_at_most = self.expiry_without_work().saturating_add(LISTING_TOLERANCE);
-        let expires_later = expires_in != Duration::MAX && expires_in > expected_at_most;
+        let never_expires = expires_in == Duration::MAX;
+        let expires_later = !never_expires && expires_in > expected_at_most;
         if expires_in.is_zero() || expires_later { Change::Expiry } else { Change::None }
     }
 

@@ -35,7 +35,7 @@ pub(super) struct Lanes {
     recoverable: VecDeque<ListedId>,
     unread: BTreeMap<UnreadOrder, ListedId>,
     waiting: VecDeque<ListedId>,
-    /// How many records have been pushed to any lane so far.
+    /// How many records have been pushed to any lane so far, which gives each its [`UnreadOrder::sequence`].
     pushes: u64,
 }
 
@@ -44,6 +44,7 @@ pub(super) struct Lanes {
 struct UnreadOrder {
     /// The longest step list goes first, so that a payment does not wait behind thousands of keys without steps.
     steps_len: Reverse<Option<u64>>,
+    /// Among step lists of equal length, the youngest record goes first.
     age: Option<Duration>,
     /// Makes each position unique.
     sequence: u64,

@@ -1,8 +1,9 @@
 //! What the [recovery scans](../../../../ARCHITECTURE.md#glossary) of this process know about each other.
 //!
 //! Each scan reads its whole store, so it also finds the records of other layers, whose recovery functions it lacks. It
-//! must not report such a key as stuck while another scan is about to recover it. So each scan registers a [`Duty`] for
-//! its functions and its records, and looks for the duties of the others before it reports a key.
+//! must not report such a key as stuck while another scan is about to recover it. So `EngineHandle` registers a
+//! [`Duty`] for each recovery function, and a scan registers one for each record whose function it has. Before a scan
+//! reports any other record, it looks for those duties.
 //!
 //! The registry is global, because two layers can reach one database through different store objects.
 

@@ -69,7 +69,7 @@ struct Jobs {
     scheduled: BTreeMap<DueTime, Entry>,
     /// The jobs that are due or running, by the name of their recovery function.
     functions: BTreeMap<Arc<str>, FunctionJobs>,
-    /// How many jobs have been added so far.
+    /// How many jobs have been added so far, which gives each its [`DueTime::sequence`].
     added: u64,
 }
 
@@ -104,11 +104,12 @@ struct SlotUsage {
     free: usize,
     /// How many of the free slots are kept for functions without a running job.
     reserved: usize,
-    /// The number of running jobs of each function that has further jobs due.
+    /// The number of running jobs of each *contender*, which is a function that has due jobs.
     running_of_contenders: Vec<usize>,
 }
 
 impl Queue {
+    /// Schedules a job. The caller has to keep the ticket, because dropping it cancels the job.
     pub(super) fn add(&self, job: RecoveryJob, due_at: Instant) -> Ticket {
         let ticket = Ticket { token: job.token, due_at, has_started: Arc::default() };
         let entry = Entry { job, has_started: Arc::downgrade(&ticket.has_started) };
@@ -135,11 +136,14 @@ impl Queue {
     async fn wait_for_next(&self, engines: &Engines) -> Entry {
         loop {
             let function_count = engines.function_count();
-            if let Some(entry) = self.lock().start_next(function_count) {
-                return entry;
-            }
+            let next_due_at = {
+                let mut jobs = self.lock();
+                if let Some(entry) = jobs.start_next(function_count) {
+                    return entry;
+                }
+                jobs.next_due_at()
+            };
 
-            let next_due_at = self.lock().next_due_at();
             if let Some(due_at) = next_due_at {
                 let _ = timeout_at(due_at, self.changed.notified()).await;
             } else {
@@ -260,7 +264,7 @@ impl SlotUsage {
     /// Returns whether this function may start another job.
     ///
     /// A function without a running job may take any free slot. Any other has to leave the reserved slots free, and
-    /// enough further ones for each contender to run as many jobs as it does.
+    /// also enough slots for each function with due jobs to reach the same number of running jobs.
     fn has_slot_for(&self, function: &FunctionJobs) -> bool {
         if function.running == 0 {
             return self.free > 0;
@@ -272,6 +276,7 @@ impl SlotUsage {
 }
 
 impl Ticket {
+    /// Returns whether the job has ended, which the queue shows by dropping its weak reference to the flag.
     pub(super) fn has_ended(&self) -> bool {
         Arc::weak_count(&self.has_started) == 0
     }

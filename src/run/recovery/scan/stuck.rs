@@ -71,6 +71,7 @@ impl<'a> Obstacle<'a> {
         is_blocked_by_callback.then_some(Self::of_record(Stuck::Blocked))
     }
 
+    /// Returns the obstacle that this step is to the recovery function with this name, if it is one.
     fn of_step(
         step: &'a StoredStep,
         abandoned: &AbandonedRecord,
@@ -91,6 +92,7 @@ impl<'a> Obstacle<'a> {
             return None;
         }
 
+        // A policy has at most one `recover` function, which is the one without a decision.
         let is_recover_from = policy.kind(None).is_none_or(|kind| *kind.name != *function_name);
         if is_recover_from && matches!(policy.retries, Retries::Refuse) {
             return Some(obstacle(Stuck::Blocked));

@@ -1,9 +1,9 @@
 //! Pages through one of the store's listings again and again, to find abandoned records.
 //!
-//! The [recovery scan](../../../../ARCHITECTURE.md#glossary) has a [`Walk`] for each [`Listing`]. Every store can list
-//! all its records, but that takes hours in a large table. So a SQL store also *marks* the records that may have
-//! unfinished work, and has further listings that an index finds quickly. Each walk decides when its next page is due,
-//! so that the scan leaves the store to the application most of the time.
+//! The [recovery scan](../../../../ARCHITECTURE.md#glossary) has a [`Walk`] for each [`Listing`]. It always lists all
+//! records, but that takes hours in a large table. So a SQL store also *marks* the records that may have unfinished
+//! work, and has further listings that an index finds quickly. Each walk decides when its next page is due, so that the
+//! scan leaves the store to the application most of the time.
 
 use std::time::Duration;
 
@@ -35,8 +35,8 @@ const MAX_SLEEP: Duration = Duration::from_secs(5);
 /// The time between two pages of a [fallback listing](Walk::is_fallback).
 const FALLBACK_PAGE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// In a large table, the time between two pages of a fallback listing shrinks to this time divided by the number of
-/// pages so far. A million records then take half a day, and ten million take a day.
+/// Speeds a fallback listing up in a large table: the time between two pages is at most this time divided by the number
+/// of pages so far. A million records then take half a day, and ten million take a day.
 const FALLBACK_TIME_SCALE: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// How far the first pass over [`Listing::New`] looks back. That covers the crash before a restart.
@@ -169,6 +169,7 @@ impl Walk {
 
     /// Returns whether the current pass shows the work of all crashed runs whose lease had ended by `time`.
     pub(super) fn covers_crashes_until(&self, time: Instant) -> bool {
+        // Crashed work appears first among the marked records, if the store has marks.
         let is_main_listing = self.listing == Listing::Marked || !self.store_has_marks;
         is_main_listing && self.pass_started_at >= time
     }
@@ -273,7 +274,7 @@ impl Walk {
         self.store_has_marks && matches!(self.listing, Listing::All | Listing::KeptLonger)
     }
 
-    /// Returns to the start after the last page. If the pass has skipped records, the next one follows at once.
+    /// Returns to the start after the last page. Only after a complete pass does the next one wait for `interval`.
     fn end_pass(&mut self, interval: Duration) {
         self.position = Position::Start;
         if !self.has_skipped {
