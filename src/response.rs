@@ -95,7 +95,7 @@ impl StoredResponse {
 
     /// Wraps bytes that came from another `StoredResponse`, without checking them again.
     #[cfg(feature = "memory")]
-    pub(crate) fn checked(encoded: Bytes) -> Self {
+    pub(crate) fn from_checked(encoded: Bytes) -> Self {
         Self { encoded }
     }
 

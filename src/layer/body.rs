@@ -70,7 +70,9 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>>> HttpBody for Body<B> {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.project().kind.project() {
             KindProjection::Passed { body, removes_replay_marker } => match body.poll_frame(cx).map_err(Into::into) {
-                Poll::Ready(Some(Ok(frame))) if *removes_replay_marker => Poll::Ready(Some(Ok(without_marker(frame)))),
+                Poll::Ready(Some(Ok(frame))) if *removes_replay_marker => {
+                    Poll::Ready(Some(Ok(without_replay_marker(frame))))
+                }
                 other => other,
             },
             KindProjection::Own { body } => body.poll_frame(cx),
@@ -227,7 +229,7 @@ pub(crate) struct Piece {
     /// The next frame, `None` if the body is complete, or the error that ends the body early.
     pub(crate) frame: Result<Option<Frame<Bytes>>, BoxError>,
     /// A permit that is released when this piece is read. The producer waits for that, which applies backpressure.
-    pub(crate) unread: Option<OwnedSemaphorePermit>,
+    pub(crate) permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Polls for the next frame of a streamed body, which is `None` if the body is complete.
@@ -241,12 +243,12 @@ fn poll_stream(
     };
 
     // Let the producer send its next piece.
-    drop(piece.unread);
+    drop(piece.permit);
     Poll::Ready(piece.frame)
 }
 
 /// Removes the replay marker from a frame of trailers. A frame of data is returned unchanged.
-pub(crate) fn without_marker(mut frame: Frame<Bytes>) -> Frame<Bytes> {
+pub(crate) fn without_replay_marker(mut frame: Frame<Bytes>) -> Frame<Bytes> {
     if let Some(trailers) = frame.trailers_mut() {
         remove_replay_marker(trailers);
     }

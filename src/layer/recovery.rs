@@ -17,8 +17,8 @@ use tower::BoxError;
 
 use crate::{
     layer::{
-        config::{options::RecoverBy, rules::Rules},
-        outcome::{Outcome, stated},
+        config::{options::CreateRecovery, rules::Rules},
+        outcome::{Outcome, explicit_outcome},
         response::{capture::encode_whole, classify::response_kind},
     },
     options::checked,
@@ -31,7 +31,7 @@ use crate::{
 pub(super) fn from_function<F>(
     name: &str,
     function: impl FnOnce(Attempt) -> F + Clone + Send + Sync + 'static,
-) -> Function<RecoverBy>
+) -> Function<CreateRecovery>
 where
     F: Future<Output = Result<Response<Bytes>, BoxError>> + Send + 'static,
 {
@@ -56,7 +56,7 @@ fn encode_if_final(
 ) -> BoxFuture<'static, Result<StoredResponse, BoxError>> {
     Box::pin(async move {
         let (head, body) = response.await?.into_parts();
-        let may_be_stored = stated(&head).is_none_or(|outcome| outcome == Outcome::Done);
+        let may_be_stored = explicit_outcome(&head).is_none_or(|outcome| outcome == Outcome::Done);
         if !may_be_stored || response_kind(&head, None) == ResponseKind::RetryableError {
             return Err(not_stored_error(head.status));
         }

@@ -1,6 +1,6 @@
 //! Keeps the values of the gauges up to date.
 //!
-//! The engine holds a [`Level`] for each active request and each pending write. Each
+//! The engine holds a [`GaugeGuard`] for each active request and each pending write. Each
 //! [recovery scan](../../ARCHITECTURE.md#glossary) holds a [`HalfDoneGauges`], to which it reports the partially
 //! completed work that it has found. Both types emit events, and `metrics.rs` applies those to the exporter's gauges.
 
@@ -22,12 +22,12 @@ pub(crate) enum GaugeKind {
 
 /// A guard that adds one to a gauge until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Level(
-    /// The gauge that counts this guard, or `None` after [`Level::leave`].
+pub(crate) struct GaugeGuard(
+    /// The gauge that counts this guard, or `None` after [`GaugeGuard::leave`].
     Option<GaugeKind>,
 );
 
-impl Level {
+impl GaugeGuard {
     /// Counts an active request.
     pub(crate) fn active() -> Self {
         Self::enter(GaugeKind::ActiveRequest)
@@ -51,7 +51,7 @@ impl Level {
     }
 }
 
-impl Drop for Level {
+impl Drop for GaugeGuard {
     fn drop(&mut self) {
         self.leave();
     }

@@ -125,7 +125,7 @@ impl CallFailure<'_> {
     /// Returns the error type that metrics and logs show.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Self::Error(error) => error.name(),
+            Self::Error(error) => error.kind_name(),
             Self::Timeout => "timeout",
             Self::Panic => "panic",
             Self::Cancelled => "cancelled",

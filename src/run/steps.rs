@@ -36,6 +36,6 @@ mod work;
 
 pub use self::receipt::Receipt;
 pub(super) use self::{
-    enclosing::{RESUMABLE, TRACKED, enclosing_step},
+    enclosing::{CURRENT_RUN, RESUMABLE, enclosing_name_hash},
     keys::{stable_key, step_key},
 };

@@ -127,7 +127,7 @@ impl StoreError {
 
     /// Sets how the store may retry the call that has failed.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis", feature = "sqlite", shuttle))]
-    pub(crate) fn with(self, retry: Retry) -> Self {
+    pub(crate) fn with_retry(self, retry: Retry) -> Self {
         Self { retry, ..self }
     }
 
@@ -150,7 +150,7 @@ impl StoreError {
     }
 
     /// Returns the name of the error's kind, as log events and metrics show it.
-    pub(crate) fn name(&self) -> &'static str {
+    pub(crate) fn kind_name(&self) -> &'static str {
         match self.kind {
             Kind::Unavailable => "unavailable",
             Kind::Full => "full",

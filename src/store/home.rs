@@ -50,14 +50,14 @@ struct StartedThread {
 impl Default for Home {
     fn default() -> Self {
         let home = Self { first_runtime: OnceLock::new(), has_moved: AtomicBool::new(false) };
-        home.enter();
+        home.note_caller();
         home
     }
 }
 
 impl Home {
     /// Records the caller's runtime, and moves the store if that is not the first. Returns whether the store has moved.
-    pub(crate) fn enter(&self) -> bool {
+    pub(crate) fn note_caller(&self) -> bool {
         if self.has_moved() {
             return true;
         }
@@ -79,7 +79,7 @@ impl Home {
 
     /// Records the caller's runtime, and returns the store thread if the store has moved there.
     pub(crate) fn thread(&self) -> Option<StoreThread> {
-        let has_moved = self.enter();
+        let has_moved = self.note_caller();
         if !has_moved {
             return None;
         }

@@ -92,7 +92,7 @@ pub(super) async fn take_over_own_record<S: Store + ?Sized>(
         return check_already_replaced(store, id, claim).await;
     };
     // The record must not expire between the two writes.
-    let ended_lease = Lease { term: Duration::ZERO, unsettled: claim.lease.life() };
+    let ended_lease = Lease { term: Duration::ZERO, unsettled: claim.lease.total_lifetime() };
 
     for _ in 0..MAX_TAKEOVERS {
         if store.renew(id, old_token, ended_lease, None).await? == Fenced::Lost {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::{runtime::Handle, sync::watch};
 
-use super::turns::{Chore, Left, Turns};
+use super::turns::{Leftover, TaskKind, Turns};
 
 /// The handle of a background task. Dropping the handle tells the task to stop.
 ///
@@ -41,12 +41,12 @@ impl Background {
     /// Spawns a task that calls the store as soon as it starts, unless it is running already or there is no runtime.
     ///
     /// If many owners are short-lived, [`Turns`] may delay the task.
-    pub(crate) fn keep_running_in_turn<F>(&self, chore: Chore, start: impl FnOnce(Stop) -> F)
+    pub(crate) fn keep_running_in_turn<F>(&self, kind: TaskKind, start: impl FnOnce(Stop) -> F)
     where
-        F: Future<Output = Left> + Send + 'static,
+        F: Future<Output = Leftover> + Send + 'static,
     {
         self.spawn_unless_running(|runtime, stop| {
-            let turns = Turns::shared(runtime, chore);
+            let turns = Turns::shared(runtime, kind);
             let task = Box::pin(start(stop.clone()));
             runtime.spawn(Arc::clone(&turns).run(stop, task));
             Some(turns)
@@ -85,7 +85,7 @@ pub(crate) struct Stop(watch::Receiver<()>);
 
 impl Stop {
     /// Returns whether the task should stop.
-    pub(crate) fn is_due(&self) -> bool {
+    pub(crate) fn is_requested(&self) -> bool {
         // This fails once the sender is dropped.
         self.0.has_changed().is_err()
     }

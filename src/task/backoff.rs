@@ -56,7 +56,7 @@ impl Backoff {
     }
 
     /// Advances the schedule, and returns when the task wakes next, or `None` if it may call the store now.
-    pub(crate) fn sleeps_until(&mut self) -> Option<Instant> {
+    pub(crate) fn advance(&mut self) -> Option<Instant> {
         let interval = self.interval()?;
         let now = Instant::now();
 

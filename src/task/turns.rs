@@ -52,20 +52,20 @@ static REGISTRY: Mutex<VecDeque<Entry>> = Mutex::new(VecDeque::new());
 
 struct Entry {
     runtime: runtime::Id,
-    chore: Chore,
+    kind: TaskKind,
     turns: Arc<Turns>,
 }
 
 /// The kind of a background task. Each kind has its own rate limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Chore {
+pub(crate) enum TaskKind {
     Purge,
     Scan,
 }
 
 /// What a task leaves undone when it ends because its owner was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Left {
+pub(crate) enum Leftover {
     Nothing,
     /// The purge has stopped while expired records were left.
     Backlog,
@@ -85,27 +85,27 @@ pub(super) struct Turns {
 
 impl Turns {
     /// Returns the rate limit for this runtime and kind of task, and creates it if there is none.
-    pub(super) fn shared(runtime: &Handle, chore: Chore) -> Arc<Self> {
+    pub(super) fn shared(runtime: &Handle, kind: TaskKind) -> Arc<Self> {
         let runtime = runtime.id();
         let mut registry = lock(&REGISTRY);
 
-        let position = registry.iter().position(|entry| entry.runtime == runtime && entry.chore == chore);
+        let position = registry.iter().position(|entry| entry.runtime == runtime && entry.kind == kind);
         let turns = match position.and_then(|position| registry.remove(position)) {
             Some(entry) => entry.turns,
             None => Arc::default(),
         };
 
         registry.truncate(MAX_ENTRIES - 1);
-        registry.push_front(Entry { runtime, chore, turns: Arc::clone(&turns) });
+        registry.push_front(Entry { runtime, kind, turns: Arc::clone(&turns) });
         turns
     }
 
     /// Runs a task at once or after a delay, unless its owner is dropped before it starts.
     ///
     /// The task is boxed, because this future would otherwise have room for it twice.
-    pub(super) async fn run(self: Arc<Self>, stop: Stop, task: BoxFuture<'static, Left>) {
+    pub(super) async fn run(self: Arc<Self>, stop: Stop, task: BoxFuture<'static, Leftover>) {
         let _live_task = Arc::clone(&self.tasks);
-        if stop.is_due() {
+        if stop.is_requested() {
             return;
         }
 
@@ -118,7 +118,7 @@ impl Turns {
 
         // Jobs may add records faster than a few batches in each turn remove them. So a backlog ends the turn, which
         // lets the next task start at once.
-        if task.await == Left::Backlog {
+        if task.await == Leftover::Backlog {
             *lock(&self.turn) = None;
         }
     }

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Creates a recovery from the layer's resolved rules, which decide how the recovery's response is stored.
-pub(crate) type RecoverBy = dyn Fn(Rules) -> Recovery + Send + Sync;
+pub(crate) type CreateRecovery = dyn Fn(Rules) -> Recovery + Send + Sync;
 
 /// What the user has set on a layer. A field without a comment holds the value of the setter with the same name.
 #[derive(Debug, Clone, Default)]
@@ -28,7 +28,7 @@ pub(crate) struct Options {
     /// The options that were set before the preset, which may replace them.
     pub(crate) before_preset: Replaceable,
     /// The options that were set after the preset, or on a layer without one. They override the preset.
-    pub(crate) own: Replaceable,
+    pub(crate) after_preset: Replaceable,
     pub(crate) key_syntax: Option<KeySyntax>,
     pub(crate) require_key: bool,
     pub(crate) guard_keyless: bool,
@@ -38,5 +38,5 @@ pub(crate) struct Options {
     pub(crate) profile: Option<Profile>,
     pub(crate) rejection_response: Option<Function<Customize>>,
     /// One entry for each call of `recover`, `recover_from` or `actix_recover_from`.
-    pub(crate) recover: Vec<Function<RecoverBy>>,
+    pub(crate) recover: Vec<Function<CreateRecovery>>,
 }

@@ -123,7 +123,7 @@ impl PresetOptions {
             sender: Some(Sender::AtLeastOnce),
             forbids_corrections: true,
             protocol: Protocol {
-                deliveries: Some(webhook),
+                webhook: Some(webhook),
                 final_statuses: FinalStatuses::Only2xx,
                 rejection_format: RejectionFormat::ProblemOrSuccess,
                 ..Protocol::default()

@@ -54,7 +54,7 @@ pub(super) fn resolve(options: &Options, engine: &Engine) -> Resolved {
     // the policy is resolved twice.
     let lease = options::resolve(&run, sender, &*engine.store, is_transactional).lease;
     let rules = resolve_rules(options, engine, run.set_up, lease);
-    run.recover = options.recover.iter().map(|create| (create.0)(rules.clone())).reduce(Recovery::and);
+    run.recover = options.recover.iter().map(|create| (create.0)(rules.clone())).reduce(Recovery::merge);
     let policy = options::resolve(&run, sender, &*engine.store, is_transactional);
 
     Resolved { rules, policy, recovery: run.recover }
@@ -68,7 +68,7 @@ pub(crate) fn run_options(options: &Options) -> RunOptions {
 
     RunOptions {
         set_up: options.run.set_up.max(preset.min_set_up),
-        retention: options.own.retention.or(raised_retention),
+        retention: options.after_preset.retention.or(raised_retention),
         wait: options.run.wait.or(preset.default_wait),
         ..options.run.clone()
     }
@@ -80,7 +80,7 @@ fn preset_options(options: &Options) -> PresetOptions {
 
 fn resolve_rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Duration) -> Rules {
     let preset = preset_options(options);
-    let after_preset = &options.own;
+    let after_preset = &options.after_preset;
     let before_preset = &options.before_preset;
 
     // The first of these levels that has set an option decides its value.

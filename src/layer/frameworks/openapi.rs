@@ -265,7 +265,7 @@ fn describe_rejections(shared: &Shared) -> RejectionsByStatus {
 fn can_occur(rejection: &Rejection, shared: &Shared) -> bool {
     let rules = &shared.rules;
     let policy = &shared.engine.policy;
-    let is_webhook = rules.protocol.deliveries.is_some();
+    let is_webhook = rules.protocol.webhook.is_some();
 
     match rejection {
         Rejection::KeyMissing => rules.require_key,

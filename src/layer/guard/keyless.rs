@@ -47,6 +47,6 @@ pub(super) fn coordinator(coordinator: &Coordinator) -> Arc<Coordinator> {
         policy.retention = policy.retention.min(MAX_RETENTION);
         // No `recover_from` function applies. The client has probably sent its request again, so finishing the first
         // one would charge twice.
-        policy.recovered.retain(|kind| kind.decision.is_none());
+        policy.recoveries.retain(|kind| kind.decision.is_none());
     })
 }

@@ -36,7 +36,7 @@ pub(super) async fn handle_resubmission(
 ) -> Result<Start, ChangedForm> {
     let first = match pending_claim.wait_for_other_work().await {
         Ok(first) => first,
-        Err(error) => return Ok(Start::Reply(Reply::Refused(Rejection::StoreUnavailable, Some(error)))),
+        Err(error) => return Ok(Start::Reply(Reply::Rejected(Rejection::StoreUnavailable, Some(error)))),
     };
     let first_response = match first.state {
         Some(State::Completed(response)) if response.is_replayable() => response,

@@ -17,9 +17,9 @@ use serde_json::Value;
 
 pub(crate) use self::{
     last_frame::{LastFrame, Trailers},
-    wire::{Wire, earlier_attempts, pause},
+    wire::{Wire, earlier_attempts, retry_pause_secs},
 };
-use crate::layer::framing::has;
+use crate::layer::framing::has_header;
 
 static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
@@ -29,7 +29,7 @@ const END_OF_STREAM_FLAG: u8 = 2;
 /// The non-standard HTTP status with which Connect reports a cancelled call.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
-/// The code in the body of a unary Connect error. [`note_code`] saves it in the response's extensions.
+/// The code in the body of a unary Connect error. [`save_connect_code`] saves it in the response's extensions.
 #[derive(Clone)]
 struct ConnectCode(u16);
 
@@ -68,12 +68,12 @@ fn error_code_in(fields: &HeaderMap) -> Option<u16> {
 
 /// Returns whether these headers or trailers have a `grpc-status` other than `OK`.
 pub(crate) fn is_error(fields: &HeaderMap) -> bool {
-    has(fields, &GRPC_STATUS) && fields[&GRPC_STATUS] != "0"
+    has_header(fields, &GRPC_STATUS) && fields[&GRPC_STATUS] != "0"
 }
 
 /// Returns whether a response may be a unary Connect error whose HTTP status does not reveal its gRPC code.
 ///
-/// The body of such a response has to be passed to [`note_code`] before the response is classified.
+/// The body of such a response has to be passed to [`save_connect_code`] before the response is classified.
 pub(crate) fn hides_code(head: &response::Parts) -> bool {
     // Connect sends these statuses for codes that the layer maps to another status. For example, it sends 400 for
     // `failed_precondition`, which the layer treats as 409.
@@ -82,7 +82,7 @@ pub(crate) fn hides_code(head: &response::Parts) -> bool {
 }
 
 /// Reads the code in the body of a unary Connect error, and saves it in the head, where [`status`] finds it.
-pub(crate) fn note_code(head: &mut response::Parts, body: &[u8]) {
+pub(crate) fn save_connect_code(head: &mut response::Parts, body: &[u8]) {
     let error: Option<Value> = serde_json::from_slice(body).ok();
     if let Some(code) = error.as_ref().and_then(code::from_connect_error) {
         head.extensions.insert(ConnectCode(code));

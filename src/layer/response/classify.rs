@@ -16,7 +16,7 @@ use http::{HeaderMap, StatusCode, header::RETRY_AFTER, response};
 use crate::{
     layer::{
         config::rules::Rules,
-        outcome::{LayerDefault, Outcome, StatusOnly, is_failure, stated},
+        outcome::{LayerDefault, Outcome, StatusOnly, explicit_outcome, is_failure},
         protocols::grpc,
     },
     response::StoredResponse,
@@ -25,14 +25,14 @@ use crate::{
 
 impl Rules {
     /// Returns the HTTP status of a response or, in a layer for gRPC, the equivalent of its gRPC code.
-    pub(crate) fn status(&self, head: &response::Parts) -> StatusCode {
+    pub(crate) fn effective_status(&self, head: &response::Parts) -> StatusCode {
         if self.protocol.reads_grpc_status { grpc::status(head, None) } else { head.status }
     }
 
     /// Returns whether the [`Progress`] is needed to classify a response or to warn about it. Finding out the progress
     /// can cost a read from the store.
     pub(crate) fn depends_on_progress(&self, head: &response::Parts) -> bool {
-        is_error(self.status(head)) && stated(head).is_none()
+        is_error(self.effective_status(head)) && explicit_outcome(head).is_none()
     }
 
     /// Marks a 415 as [`Outcome::NothingDone`], so that the client can correct its content type.
@@ -70,7 +70,7 @@ impl Rules {
         if !self.has_error_code_in_body(head) {
             return None;
         }
-        grpc::note_code(head, body);
+        grpc::save_connect_code(head, body);
         self.report_unless_stored(head, progress)
     }
 
@@ -131,7 +131,7 @@ impl Rules {
 
     /// Returns the outcome that the handler or the outcome function has chosen, or else `default`.
     fn resolve_outcome(&self, head: &mut response::Parts, default: Outcome) -> Outcome {
-        if let Some(outcome) = stated(head) {
+        if let Some(outcome) = explicit_outcome(head) {
             return outcome;
         }
         let Some(outcome_fn) = &self.outcome else { return default };
@@ -149,7 +149,7 @@ impl Rules {
 
     /// Returns the outcome of a response for which neither the handler nor the outcome function has chosen one.
     fn default_for_head(&self, head: &response::Parts, progress: Progress) -> Outcome {
-        let status = self.status(head);
+        let status = self.effective_status(head);
         let default = self.default_for_status(status, progress);
 
         // The client will send this key again, and a stored error would keep that retry from resuming the work.
@@ -259,7 +259,7 @@ pub(crate) fn response_kind(head: &response::Parts, trailers: Option<&HeaderMap>
     if status.is_success() || status.is_redirection() {
         return ResponseKind::Success;
     }
-    if stated(head) == Some(Outcome::Done) {
+    if explicit_outcome(head) == Some(Outcome::Done) {
         return ResponseKind::ExplicitError;
     }
 

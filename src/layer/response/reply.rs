@@ -11,7 +11,7 @@ use crate::{
     layer::{
         body::OwnBody,
         config::shared::Shared,
-        framing::frame,
+        framing::correct_framing,
         outcome::Outcome,
         protocols::form::{has_stamp, remove_stamp},
         response::rejection::{OtherRun, RequestInfo},
@@ -32,7 +32,7 @@ pub(crate) fn reply_with(
 ) -> Response<OwnBody> {
     let (rejection, cause) = match reply {
         Reply::Stored(stored) => return replay(stored, info, request_headers),
-        Reply::Refused(rejection, cause) => (rejection, cause),
+        Reply::Rejected(rejection, cause) => (rejection, cause),
     };
 
     // A run that has lost its record is told `InFlight` too, but it is no duplicate.
@@ -59,7 +59,7 @@ fn replay(stored: StoredResponse, info: RequestInfo, request_headers: Option<&He
     if has_stamp(&head.headers) {
         remove_stamp(&mut head.headers, request_headers);
     }
-    let data = frame(&mut head, data, info.is_head);
+    let data = correct_framing(&mut head, data, info.is_head);
     head.headers.insert(REPLAYED.clone(), HeaderValue::from_static("true"));
 
     observe::set_outcome(observe::Outcome::Replayed);

@@ -1,4 +1,4 @@
-//! The arguments and the result of [`Journal::next`](super::Journal::next).
+//! The arguments and the result of [`Journal::next_action`](super::Journal::next_action).
 //!
 //! `run::steps` describes each call of a step, a commit or a decision with these types, and acts on the [`Next`] that
 //! it gets back.
@@ -11,7 +11,7 @@ pub(in crate::run) struct Called<'a> {
     /// Whether the call is an [item](../../../ARCHITECTURE.md#glossary), or is made inside an item.
     pub(in crate::run) is_item: bool,
     /// Whether the call is itself one iteration of a loop, as `item` and `commit_item` declare.
-    pub(in crate::run) is_turn: bool,
+    pub(in crate::run) is_iteration: bool,
     pub(in crate::run) effect: Effect,
 }
 
@@ -42,7 +42,7 @@ pub(in crate::run) enum Next {
     /// Run the step's work.
     Work,
     /// Record the step's intent, and then ask the journal again.
-    Announce,
+    RecordIntent,
     /// Return the saved result, because the step has already finished.
     Deliver,
     /// Wait for the step with this name, which an earlier attempt has started, to be replayed.

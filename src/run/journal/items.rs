@@ -35,7 +35,7 @@ pub(super) fn first_related_to(
     candidates.find(|&candidate| {
         let around_candidate: Vec<usize> = iterations_around(steps, candidate).collect();
         let candidate_has_own_item = around_candidate.iter().any(|item| !around_call.contains(item));
-        let call_has_own_item = call.is_turn || around_call.iter().any(|item| !around_candidate.contains(item));
+        let call_has_own_item = call.is_iteration || around_call.iter().any(|item| !around_candidate.contains(item));
         let are_in_different_items = candidate_has_own_item && call_has_own_item;
         !are_in_different_items
     })
@@ -44,7 +44,7 @@ pub(super) fn first_related_to(
 /// Returns whether `call` follows a failed transaction that may have committed. Transactions in other items do not
 /// count.
 pub(super) fn follows_commit_in_doubt(view: &View<'_>, call: &Called<'_>) -> bool {
-    if call.is_turn {
+    if call.is_iteration {
         return false;
     }
 

@@ -134,7 +134,7 @@ pub(super) fn reaction_to(view: &View<'_>, commit: usize) -> Option<usize> {
 }
 
 fn is_unseen_and_unresolved(view: &View<'_>, index: usize) -> bool {
-    view.steps[index].visit() == Visit::Unseen && unresolved::restriction_of(view, index) >= Restriction::Errors
+    view.steps[index].visit() == Visit::Unseen && unresolved::restriction_of(view, index) >= Restriction::BlocksErrors
 }
 
 /// Returns whether a concurrent step finished before the finished step `own_index`, and has not been replayed yet.

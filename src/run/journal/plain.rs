@@ -13,7 +13,10 @@ use super::{
     view::View,
 };
 use crate::{
-    run::rules::{final_write::Restriction, mode::Role},
+    run::rules::{
+        final_write::{EndsWith, Restriction},
+        mode::Role,
+    },
     store::steps::Flag,
 };
 
@@ -64,7 +67,7 @@ fn restriction_given(step: &Step, role: Role, excuses: Excuses) -> Restriction {
 
     // The work knows of the step, but has not seen the outcome of a cancelled call, or of an earlier attempt's call.
     if step.has_begun() {
-        return Restriction::Doubtful;
+        return Restriction::WarnOnly;
     }
 
     if step.is_finished() {
@@ -80,24 +83,24 @@ fn restriction_of_finished(step: &Step, role: Role, excuses: Excuses) -> Restric
         return Restriction::None;
     }
     if is_superseded_given(step, role, excuses) {
-        return if excuses.has_compensated { Restriction::Doubtful } else { Restriction::Errors };
+        return if excuses.has_compensated { Restriction::WarnOnly } else { Restriction::BlocksErrors };
     }
 
     // Correct programs omit these steps too, so their success looks the same as a success that ignores a charge.
     let may_be_omitted = step.visit() == Visit::Covered || step.is_item() || excuses.ignores_steps;
-    if may_be_omitted { Restriction::Errors } else { Restriction::Commits }
+    if may_be_omitted { Restriction::BlocksErrors } else { Restriction::BlocksCommits }
 }
 
 /// Returns the restriction of an earlier attempt's unfinished step that this attempt has not repeated.
 fn restriction_of_unfinished(step: &Step, role: Role) -> Restriction {
     // A `recover` function that has read the step knows that its outcome is unknown.
     if step.visit() == Visit::Read && role.may_compensate() {
-        return Restriction::Doubtful;
+        return Restriction::WarnOnly;
     }
 
     // Correct programs omit these steps too, for example an optional step whose failure an earlier attempt ignored.
     let may_be_omitted = step.visit() == Visit::Covered || step.is_item() || step.has_flag(Flag::Tolerated);
-    if may_be_omitted { Restriction::Errors } else { Restriction::Commits }
+    if may_be_omitted { Restriction::BlocksErrors } else { Restriction::BlocksCommits }
 }
 
 /// Returns whether a `recover` function has looked at a step that began after the step with this index had finished.
@@ -112,9 +115,9 @@ fn is_superseded_given(step: &Step, role: Role, excuses: Excuses) -> bool {
 }
 
 /// Returns whether a `recover` function that has omitted a step may wrongly report that nothing was charged, for
-/// example because it knows that step by another name. `is_error` says whether the function ends with an error.
-pub(super) fn may_deny_side_effect(view: &View<'_>, is_error: bool) -> bool {
-    view.role.may_compensate() && (is_error || view.path.has_read_missing_step())
+/// example because it knows that step by another name.
+pub(super) fn may_deny_side_effect(view: &View<'_>, ends_with: EndsWith) -> bool {
+    view.role.may_compensate() && (ends_with == EndsWith::Error || view.path.has_read_missing_step())
 }
 
 #[cfg(test)]
@@ -144,7 +147,7 @@ mod tests {
     fn no_error_is_final_over_a_step_that_the_attempt_has_not_seen() {
         for step in all().filter(|step| step.visit() <= Visit::Covered) {
             for role in ROLES {
-                let bars_errors = restriction_given(&step, role, Excuses::default()) >= Restriction::Errors;
+                let bars_errors = restriction_given(&step, role, Excuses::default()) >= Restriction::BlocksErrors;
                 assert_eq!(bars_errors, step.stored().may_have_taken_effect(), "{role:?}, {step:?}");
             }
         }
@@ -171,7 +174,7 @@ mod tests {
         for step in all().filter(|step| step.visit() == Visit::Unseen) {
             let journal = journal_with(step);
             let view = journal.view();
-            let bars_commits = restriction(&view, 0) == Restriction::Commits;
+            let bars_commits = restriction(&view, 0) == Restriction::BlocksCommits;
             assert_eq!(order::first_awaited(&view).is_some(), bars_commits, "{journal:?}");
         }
     }

@@ -69,13 +69,13 @@ pub(super) fn ignored_engine_failure(view: &View<'_>, call: &Called<'_>) -> Opti
 /// item.
 pub(super) fn restriction(step: &Step, has_entered_loop: bool) -> Restriction {
     if step.is_open() {
-        return Restriction::Everything;
+        return Restriction::BlocksAll;
     }
     if step.visit() >= Visit::Skipped || !step.may_have_taken_effect() {
         return Restriction::None;
     }
     if !step.is_finished() {
-        return Restriction::Everything;
+        return Restriction::BlocksAll;
     }
 
     // The step has finished, so the only question is whether this attempt has taken its result into account.
@@ -84,21 +84,21 @@ pub(super) fn restriction(step: &Step, has_entered_loop: bool) -> Restriction {
     } else if step.is_item() {
         restriction_of_omitted_item(step, has_entered_loop)
     } else if step.visit() == Visit::Covered {
-        Restriction::Errors
+        Restriction::BlocksErrors
     } else {
-        Restriction::Everything
+        Restriction::BlocksAll
     }
 }
 
 /// Returns the restriction of a finished item that this attempt has not replayed.
 fn restriction_of_omitted_item(item: &Step, has_entered_loop: bool) -> Restriction {
     if !has_entered_loop {
-        return Restriction::Errors;
+        return Restriction::BlocksErrors;
     }
 
     // A loop may process only the remaining items. That looks the same as a loop over alternatives that stops at its
     // first success, in which case two alternatives may have taken effect.
-    if item.has_flag(Flag::AfterFailure) { Restriction::Doubtful } else { Restriction::None }
+    if item.has_flag(Flag::AfterFailure) { Restriction::WarnOnly } else { Restriction::None }
 }
 
 /// Returns what the engine knows about a step's side effects. A step does not count if it has ended without a side
@@ -114,18 +114,18 @@ pub(super) fn effects(step: &Step) -> Effects {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::journal::step::tests::all;
+    use crate::run::journal::{state::WorkEnd, step::tests::all};
 
     #[test]
     fn no_response_is_final_over_an_unfinished_step() {
         for mut step in all().filter(|step| !step.is_finished() && step.visit() < Visit::Skipped) {
             let expected =
-                if step.stored().may_have_taken_effect() { Restriction::Everything } else { Restriction::None };
+                if step.stored().may_have_taken_effect() { Restriction::BlocksAll } else { Restriction::None };
             assert_eq!(restriction(&step, true), expected, "{step:?}");
 
             step.begin(Effect::AnyTime);
-            step.end(true);
-            assert_eq!(restriction(&step, true), Restriction::Everything, "{step:?}");
+            step.end(WorkEnd::Returned);
+            assert_eq!(restriction(&step, true), Restriction::BlocksAll, "{step:?}");
         }
     }
 }

@@ -50,6 +50,15 @@ pub(super) enum Work {
     Repeating,
 }
 
+/// How a step's work has stopped running.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::run) enum WorkEnd {
+    /// The work has returned a value or an error.
+    Returned,
+    /// The work was cancelled, or its outcome is unknown for another reason.
+    Cancelled,
+}
+
 impl Work {
     /// Returns the state after the work has begun.
     pub(super) fn begin(self) -> Self {
@@ -59,8 +68,8 @@ impl Work {
     /// Returns the state after the work has returned or was cancelled.
     ///
     /// Work that was cancelled once stays in doubt, because a later error does not show what the cancelled call did.
-    pub(super) fn end(self, has_returned: bool) -> Self {
-        if has_returned && self == Self::Running { Self::Returned } else { Self::Dropped }
+    pub(super) fn end(self, work_end: WorkEnd) -> Self {
+        if work_end == WorkEnd::Returned && self == Self::Running { Self::Returned } else { Self::Dropped }
     }
 
     pub(super) fn is_running(self) -> bool {
@@ -138,8 +147,8 @@ mod tests {
 
     #[test]
     fn work_that_was_dropped_stays_in_doubt_after_a_later_error() {
-        let dropped = Work::NotBegun.begin().end(false);
-        assert!(dropped.is_in_doubt() && dropped.begin().end(true).is_in_doubt());
-        assert!(!Work::NotBegun.begin().end(true).is_in_doubt());
+        let dropped = Work::NotBegun.begin().end(WorkEnd::Cancelled);
+        assert!(dropped.is_in_doubt() && dropped.begin().end(WorkEnd::Returned).is_in_doubt());
+        assert!(!Work::NotBegun.begin().end(WorkEnd::Returned).is_in_doubt());
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     call::{Called, Effect},
-    state::{Commit, Origin, Saved, Sent, Visit, Work},
+    state::{Commit, Origin, Saved, Sent, Visit, Work, WorkEnd},
 };
 use crate::{
     run::rules::final_write::Effects,
@@ -230,7 +230,7 @@ impl Step {
     pub(super) fn learn_loop(&mut self, call: &Called<'_>) {
         let is_finished_item = self.is_item() && self.is_finished();
         self.stored.is_item = call.is_item || is_finished_item;
-        self.is_iteration = call.is_turn;
+        self.is_iteration = call.is_iteration;
     }
 
     /// Raises the step's [`Visit`] to at least `visit`.
@@ -313,10 +313,10 @@ impl Step {
     }
 
     /// Notes that the step's work has returned or was cancelled.
-    pub(super) fn end(&mut self, has_returned: bool) {
+    pub(super) fn end(&mut self, work_end: WorkEnd) {
         // Work that has produced a result is not in doubt, even if an earlier call was cancelled.
         let has_new_result = self.saved.is_pending();
-        self.work = if has_new_result { Work::Returned } else { self.work.end(has_returned) };
+        self.work = if has_new_result { Work::Returned } else { self.work.end(work_end) };
         self.apply_retraction();
     }
 

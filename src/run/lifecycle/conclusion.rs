@@ -12,7 +12,7 @@ use crate::{
         rules::{
             clock,
             final_write::{
-                Conclusion, Effects, FinalWrite, ModeFacts, ReleaseLoss, ResponseKind, Restriction, RunFacts,
+                Conclusion, Effects, EndsWith, FinalWrite, ModeFacts, ReleaseLoss, ResponseKind, Restriction, RunFacts,
                 StepHistory, WorkReport, choose_conclusion,
             },
             mode::Mode,
@@ -46,7 +46,8 @@ pub(in crate::run) fn conclude(run: &RunContext, mut report: WorkReport, store_f
     }
 
     let journal = state.journal();
-    let unresolved = journal.and_then(|journal| journal.restriction(report.stores_error()));
+    let ends_with = if report.stores_error() { EndsWith::Error } else { EndsWith::Success };
+    let unresolved = journal.and_then(|journal| journal.restriction(ends_with));
     let facts = RunFacts {
         mode: mode_facts(run, &state),
         effects: step_effects(&state).max(transaction_effects),
@@ -132,7 +133,7 @@ fn step_effects(state: &RunState) -> Effects {
 /// Lets resumable work begin to stream despite an unresolved step, because the rest of the stream may still replay it.
 fn relax_for_stream(restriction: Restriction, run: &RunContext, report: &WorkReport) -> Restriction {
     if report.is_streaming && run.engine.mode() == Mode::Resumable {
-        restriction.min(Restriction::Commits)
+        restriction.min(Restriction::BlocksCommits)
     } else {
         restriction
     }

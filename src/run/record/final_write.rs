@@ -85,7 +85,7 @@ fn encode_journal(run: &RunContext) -> Option<StoredResponse> {
     let mut journal = run.journal();
     if has_transaction {
         // Work that has used its transaction counts as having continued after any step that has just failed.
-        journal.go_on();
+        journal.continue_after_failures();
     }
     journal.list_receipts();
     journal.flag_unsent();

@@ -55,7 +55,7 @@ pub(in crate::run) async fn reclaim_while_running(
 /// Returns whether a write of this run has timed out. If the record got this run's token back, that write could still
 /// arrive, and replace the steps of another run.
 pub(in crate::run) fn could_erase_steps(run: &RunContext) -> bool {
-    run.journal_shows(Journal::has_unconfirmed_write)
+    run.journal_shows(Journal::has_timed_out_write)
 }
 
 /// Claims a lost record again, unless another run is working on it or has completed it.
@@ -81,7 +81,7 @@ pub(in crate::run) async fn reclaim(run: &RunContext, unused_claim: Option<Token
         if record.token == claim.token {
             return Ok(Reclaimed::Ours);
         }
-        if !claim.repeats(&record) {
+        if !claim.is_same_work(&record) {
             return Ok(Reclaimed::Impossible);
         }
         match record.state {

@@ -66,7 +66,7 @@ pub(in crate::run) async fn save_steps(
             },
             // The list may be too large for the store, so try again without the largest unsaved result.
             Err(error) if error.is_rejected() => {
-                let has_dropped_result = run.journal().shrink();
+                let has_dropped_result = run.journal().drop_largest_result();
                 if !has_dropped_result {
                     return Err(Failure::Store(error));
                 }
@@ -117,10 +117,10 @@ async fn read_steps(run: &RunContext) -> Result<Fenced, StoreError> {
     let mut journal = run.journal();
     journal.merge_record(steps, receipts);
     if let Some(name) = &recovery_name {
-        journal.give_to(name);
+        journal.assign_to_recovery(name);
     }
     if policy.is_left_to_recovery(record.steps.as_ref()) {
-        journal.keep_from_retries();
+        journal.block_retries();
     }
     Ok(Fenced::Applied)
 }

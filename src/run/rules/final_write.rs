@@ -124,6 +124,13 @@ pub(in crate::run) enum Effects {
     Misused,
 }
 
+/// Whether an attempt ends with an error, on which an unresolved step may put a stronger [`Restriction`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::run) enum EndsWith {
+    Success,
+    Error,
+}
+
 /// What an unresolved step forbids the current attempt to do.
 ///
 /// The variants are ordered from weakest to strongest, and each includes those before it.
@@ -132,13 +139,13 @@ pub(in crate::run) enum Restriction {
     /// Any response may be stored.
     None,
     /// Storing a response logs a warning, because the step may have had a side effect.
-    Doubtful,
+    WarnOnly,
     /// An error is stored only if it is an [explicit error](ResponseKind::ExplicitError).
-    Errors,
+    BlocksErrors,
     /// The writes in the attempt's transaction do not commit.
-    Commits,
+    BlocksCommits,
     /// No response is stored.
-    Everything,
+    BlocksAll,
 }
 
 /// What the steps and commits of all attempts amount to, and how much of that the record shows.
@@ -180,7 +187,7 @@ pub(in crate::run) enum ClientResponse {
 pub(in crate::run) fn choose_conclusion(report: WorkReport, mut facts: RunFacts) -> Conclusion {
     // A step that this run has not seen is an unresolved step.
     if facts.may_have_unseen_steps {
-        facts.restriction = facts.restriction.max(Restriction::Commits);
+        facts.restriction = facts.restriction.max(Restriction::BlocksCommits);
     }
 
     let kind = report.response_kind;
@@ -370,10 +377,10 @@ impl WorkReport {
         let is_implicit_error = !self.response_kind.is_deliberate();
         let would_commit_writes = self.commits_transaction && facts.has_pending_writes;
         match facts.restriction {
-            Restriction::None | Restriction::Doubtful => false,
-            Restriction::Errors => is_implicit_error,
-            Restriction::Commits => is_implicit_error || would_commit_writes,
-            Restriction::Everything => true,
+            Restriction::None | Restriction::WarnOnly => false,
+            Restriction::BlocksErrors => is_implicit_error,
+            Restriction::BlocksCommits => is_implicit_error || would_commit_writes,
+            Restriction::BlocksAll => true,
         }
     }
 }

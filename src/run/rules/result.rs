@@ -45,7 +45,7 @@ pub(in crate::run) trait Value {
     /// Returns whether the value is a business error, which means the `Err` of a `Result`. Only serde can tell that for
     /// a value of any type.
     // A separate method for business errors would leave a trap, because `commit` would then commit `Ok(Err(SoldOut))`.
-    fn is_refusal(&self) -> bool;
+    fn is_business_error(&self) -> bool;
 }
 
 impl<T: Serialize + DeserializeOwned> Value for T {
@@ -53,7 +53,7 @@ impl<T: Serialize + DeserializeOwned> Value for T {
         Encoded::of(self)
     }
 
-    fn is_refusal(&self) -> bool {
+    fn is_business_error(&self) -> bool {
         let is_err = Cell::new(false);
         let _ = self.serialize(Checksum { sum: 0, is_err: Some(&is_err) });
         is_err.get()

@@ -81,7 +81,7 @@ pub(in crate::run) struct RunGuard {
     /// The run's `max_runs` permit, if the number of runs is limited.
     permit: Option<OwnedSemaphorePermit>,
     /// Counts the run in the gauge of active runs.
-    gauge: observe::Level,
+    gauge: observe::GaugeGuard,
 }
 
 /// The result of [`RunGuard::register`].
@@ -111,7 +111,7 @@ impl ActiveRuns {
     /// Counts one more run, until the returned guard is dropped.
     pub(in crate::run) fn enter(self: &Arc<Self>) -> RunGuard {
         self.live.fetch_add(1, Ordering::SeqCst);
-        RunGuard { active_runs: Arc::clone(self), run: None, permit: None, gauge: observe::Level::active() }
+        RunGuard { active_runs: Arc::clone(self), run: None, permit: None, gauge: observe::GaugeGuard::active() }
     }
 
     /// Returns the number of runs that a drain would wait for.
@@ -254,7 +254,7 @@ impl RunGuard {
 
     /// Counts the caller in the gauge again after [`pause`](Self::pause).
     pub(in crate::run) fn resume(&mut self) {
-        self.gauge = observe::Level::active();
+        self.gauge = observe::GaugeGuard::active();
     }
 
     /// Adds a run to the table, unless this process is already running its key.

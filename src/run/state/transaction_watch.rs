@@ -109,7 +109,7 @@ impl<'a> Watch<'a> {
         }
 
         let is_own_transaction = self.part == Part::Step && self.own.is_some();
-        let stray_use = if is_own_transaction { Use::Own } else { reachable.monitor.misuse() };
+        let stray_use = if is_own_transaction { Use::Own } else { reachable.monitor.record_misuse() };
         self.used.max(stray_use)
     }
 

@@ -17,7 +17,7 @@ tokio::task_local! {
     pub(in crate::run) static RESUMABLE: Arc<RunContext>;
 
     /// The innermost run that is being polled, whether or not it is resumable.
-    pub(in crate::run) static TRACKED: Option<Arc<RunContext>>;
+    pub(in crate::run) static CURRENT_RUN: Option<Arc<RunContext>>;
 }
 
 /// What the calls inside a step, a commit or a decision need to know about that enclosing call.
@@ -60,6 +60,6 @@ impl EnclosingCall {
 }
 
 /// Returns the name hash of the innermost step, commit or decision of `run` that is being polled.
-pub(in crate::run) fn enclosing_step(run: &Arc<RunContext>) -> Option<String> {
+pub(in crate::run) fn enclosing_name_hash(run: &Arc<RunContext>) -> Option<String> {
     EnclosingCall::innermost_of(run).map(|call| call.name_hash.clone())
 }

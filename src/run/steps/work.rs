@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     run::{
+        journal::WorkEnd,
         rules::step_error::{Failure, StepError},
         state::transaction_watch::{Part, Watch},
     },
@@ -32,7 +33,7 @@ use crate::{
 /// The work counts as cancelled, and its outcome as unknown, unless it was [marked as returned](Self::mark_returned).
 pub(super) struct WorkGuard<'a> {
     pub(super) call: &'a Call<'a>,
-    has_returned: bool,
+    work_end: WorkEnd,
 }
 
 /// The context in which the work of a call is polled.
@@ -61,17 +62,17 @@ pub(super) struct WorkOutput<T> {
 impl<'a> WorkGuard<'a> {
     /// Creates the guard for a call whose work the journal has just marked as running.
     pub(super) fn new(call: &'a Call<'a>) -> Self {
-        Self { call, has_returned: false }
+        Self { call, work_end: WorkEnd::Cancelled }
     }
 
     /// Makes the work count as returned when this guard is dropped.
     pub(super) fn mark_returned(&mut self) {
-        self.has_returned = true;
+        self.work_end = WorkEnd::Returned;
     }
 
     /// Makes the work count as cancelled when this guard is dropped, even if it was marked as returned before.
     pub(super) fn mark_outcome_unknown(&mut self) {
-        self.has_returned = false;
+        self.work_end = WorkEnd::Cancelled;
     }
 
     /// Ends the work, and then ends its call with the error that the work has returned.
@@ -100,7 +101,7 @@ impl Drop for WorkGuard<'_> {
         if has_begun_transaction && !journal.is_finished(name) {
             journal.flag(name, Flag::Concurrent);
         }
-        journal.end(name, self.has_returned);
+        journal.end(name, self.work_end);
     }
 }
 

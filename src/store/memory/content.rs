@@ -85,7 +85,7 @@ impl Content {
     pub(super) fn response(&self) -> Option<StoredResponse> {
         let Self::Completed { bytes, .. } = self else { return None };
         let encoded = bytes.slice_ref(self.parts().payload);
-        Some(StoredResponse::checked(encoded))
+        Some(StoredResponse::from_checked(encoded))
     }
 
     /// Restores the scope and the key from their bytes. Returns `None` if either is not valid.

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::store::{
     Claim, Fenced, RecordId, StoreError, Token,
-    batch::{Batcher, Call, Kind, Write, WriteResult},
+    batch::{Batcher, Call, Kind, SendMode, Write, WriteResult},
     error::Retry,
     sql::server::{Change, Lookup, Records, impl_store_traits},
 };
@@ -41,11 +41,11 @@ impl Records for MySqlDialect {
         table: &Table,
         session: &mut Session,
         calls: &[Call],
-        is_fallback: bool,
+        mode: SendMode,
     ) -> Result<Vec<WriteResult>, StoreError> {
         // A failed batch is resent in groups, and all other calls wait in the meantime. So each group first tests
         // whether its rows are locked. That test fails at once, whereas the write would wait a second for the lock.
-        if is_fallback {
+        if mode == SendMode::Fallback {
             table.transact(session, add_locks(table.message(session), calls)).await?;
         }
 
@@ -59,8 +59,8 @@ impl Records for MySqlDialect {
         match results {
             // The rows were free a moment ago, so the lock is probably on a gap. Each smaller group would wait a second
             // for that lock too, so the calls are sent one by one.
-            Err(error) if is_fallback && calls.len() > 1 && error.retry() == Retry::RowLocked => {
-                Err(error.with(Retry::SplitBatch))
+            Err(error) if mode == SendMode::Fallback && calls.len() > 1 && error.retry() == Retry::RowLocked => {
+                Err(error.with_retry(Retry::SplitBatch))
             }
             results => results,
         }
@@ -76,7 +76,7 @@ impl Records for MySqlDialect {
         token: Token,
     ) -> Result<Fenced, StoreError> {
         if table.sees_receipts().await? {
-            batcher.fenced(id, Write::Release(token)).await
+            batcher.send_fenced(id, Write::Release(token)).await
         } else {
             release_unless_receipt(table, id, token).await
         }
@@ -114,7 +114,7 @@ impl Records for MySqlDialect {
         changes::change_completed(table, session, id, token, change).await
     }
 
-    async fn keep(
+    async fn keep_abandoned(
         table: &Table,
         session: &mut Session,
         id: &RecordId,

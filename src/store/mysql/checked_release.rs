@@ -66,7 +66,7 @@ fn failed_release(table: &Table, error: StoreError) -> StoreError {
     }
 
     // A release is never resent, because a second release could not show whether the first was applied.
-    if error.retry() == Retry::Resend { error.with(Retry::Never) } else { error }
+    if error.retry() == Retry::Resend { error.with_retry(Retry::Never) } else { error }
 }
 
 /// Changes the key of an unfinished record. The foreign key rejects that if the record has a receipt.

@@ -17,7 +17,7 @@ use super::{
 use crate::store::{
     StoreError,
     sql::{
-        missing, mysql_number,
+        explain_missing_table, mysql_number,
         receipts::Receipts,
         server::{self, Dialect},
     },
@@ -80,7 +80,7 @@ impl Dialect for MySqlDialect {
         let options = table.connections.application.connect_options();
         match table.database(options.get_database()) {
             Some(database) => table.name_in(&database),
-            None => format!("`{}`", table.table),
+            None => format!("`{}`", table.unqualified_name),
         }
     }
 
@@ -111,9 +111,9 @@ impl Dialect for MySqlDialect {
         Ok(true)
     }
 
-    fn failed(table: &Table, error: Error) -> StoreError {
+    fn convert_error(table: &Table, error: Error) -> StoreError {
         if mysql_number(&error) == Some(NO_SUCH_TABLE) {
-            return StoreError::unavailable(missing("MySqlStore", &table.name(), Some(error)));
+            return StoreError::unavailable(explain_missing_table("MySqlStore", &table.name(), Some(error)));
         }
         errors::classify(error)
     }
@@ -126,7 +126,7 @@ impl Dialect for MySqlDialect {
 impl Table {
     /// Returns the quoted name that the table has in this database.
     pub(super) fn name_in(&self, database: &str) -> String {
-        format!("`{}`.`{}`", database.replace('`', "``"), self.table)
+        format!("`{}`.`{}`", database.replace('`', "``"), self.unqualified_name)
     }
 
     /// Returns the table's database. `pool_database` is the database that the pool's connect options now name.

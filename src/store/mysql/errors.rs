@@ -42,7 +42,7 @@ pub(super) fn error_number(error: &StoreError) -> Option<u16> {
 pub(super) fn classify(error: Error) -> StoreError {
     let retry = match mysql_number(&error) {
         // A value that is too long will never fit, but the other calls of its batch may succeed.
-        Some(PACKET_TOO_LARGE | DATA_TOO_LONG) => return StoreError::rejected(error).with(Retry::SplitBatch),
+        Some(PACKET_TOO_LARGE | DATA_TOO_LONG) => return StoreError::rejected(error).with_retry(Retry::SplitBatch),
         // These errors concern one row, so the other calls of the batch may succeed.
         Some(SIGNAL | ROW_REFERENCED | CHECK_VIOLATED_ON_MARIADB | CHECK_VIOLATED_ON_MYSQL | WRONG_VALUE) => {
             Retry::SplitBatch
@@ -57,7 +57,7 @@ pub(super) fn classify(error: Error) -> StoreError {
             }
         }
     };
-    StoreError::unavailable(error).with(retry)
+    StoreError::unavailable(error).with_retry(retry)
 }
 
 /// Returns whether the server has rejected a value as too long, as invalid text, or because it violates a check.

@@ -23,10 +23,10 @@ impl Listing for MySqlStore {
     type Row = MySqlRow;
 
     async fn by_key(&self, filter: &Filter, after: Position, limit: i64) -> Result<Vec<MySqlRow>, StoreError> {
-        let table = &self.body.table;
+        let table = &self.inner.table;
         let mut session = table.acquire_for_listing(filter).await?;
 
-        let is_in_last_scope = after.scope == after.last;
+        let is_in_last_scope = after.scope == after.last_scope;
         let message = if is_in_last_scope {
             add_list_in_scope(table.message(&session), &after, limit)
         } else {
@@ -36,7 +36,7 @@ impl Listing for MySqlStore {
     }
 
     async fn by_purge_at(&self, window: Window, limit: i64) -> Result<Vec<MySqlRow>, StoreError> {
-        let table = &self.body.table;
+        let table = &self.inner.table;
         let mut session = table.acquire().await?;
 
         let message = add_list_by_purge_at(table.message(&session), window, limit);

@@ -12,7 +12,7 @@ use crate::{
     fingerprint::hex,
     store::{
         RecordId, StoreError, Token,
-        sql::rows::{Columns, identity},
+        sql::rows::{Columns, stored_id},
     },
 };
 
@@ -29,7 +29,7 @@ pub(super) struct PrimaryKey<'a> {
 
 impl<'a> PrimaryKey<'a> {
     pub(super) fn of(id: &'a RecordId) -> Self {
-        let (scope, key) = identity(id);
+        let (scope, key) = stored_id(id);
         let scope = match scope {
             Cow::Borrowed(unchanged) => Cow::Borrowed(unchanged.as_bytes()),
             Cow::Owned(escaped) => Cow::Owned(escaped.into_bytes()),

@@ -11,7 +11,7 @@ use super::{dialect::Table, protocol::TAG, receipts::receipts_name_for, safeguar
 use crate::{
     fingerprint::hex,
     response::StoredResponse,
-    store::{ReceiptStatement, RecordId, Token, sql::rows::identity},
+    store::{ReceiptStatement, RecordId, Token, sql::rows::stored_id},
 };
 
 /// The time in UTC, even if the session has set `timestamp`.
@@ -54,7 +54,7 @@ impl Table {
              where exp(1000 * (t.token is null)) > 0 lock in share mode"
         );
 
-        let statement = self.statement(&before_placeholder, &from_placeholder, parameter);
+        let statement = self.new_receipt_statement(&before_placeholder, &from_placeholder, parameter);
         let replaceable = Some(statement.sql.clone());
         ReceiptStatement { table: Some(records), replaceable, has_snapshot_isolation, ..statement }
     }
@@ -74,7 +74,7 @@ struct Fields<T> {
 
 /// Joins the [`Fields`] of a receipt into the statement's parameter.
 fn join_parameter(id: &RecordId, token: Token, name_hash: &str, receipt: &StoredResponse) -> String {
-    let (scope, key) = identity(id);
+    let (scope, key) = stored_id(id);
     let fields = [
         hex(scope.as_bytes()),
         hex(key.as_bytes()),

@@ -23,7 +23,7 @@ use crate::store::{
     sql::{
         repair::{
             Flaw,
-            pauses::{OPTIONAL_TIMEOUT, pause, skipped},
+            pauses::{OPTIONAL_TIMEOUT, pause, warn_skipped},
         },
         rows::Columns,
     },
@@ -146,7 +146,7 @@ impl Table {
                 return Err(flaw.unrepaired(&name, error));
             }
             // Optional changes come last, so the store has everything that it needs.
-            skipped(&name, "update the index on purge_at or the comments of");
+            warn_skipped(&name, "update the index on purge_at or the comments of");
             break;
         }
         Ok(())
@@ -210,7 +210,7 @@ impl Table {
         let correct_note = match (self.read_definition(&names.receipts).await?, missing_receipts) {
             (Definition::Missing, MissingReceipts::Create) => {
                 let create = self.create_receipts_statement(&names.foreign_key);
-                return Ok(Some(Change::required(Flaw::Untied, create)));
+                return Ok(Some(Change::required(Flaw::ReceiptsUnlinked, create)));
             }
             (Definition::Missing, MissingReceipts::Ignore) => Some(ReceiptsNote::Absent),
             (Definition::Text(receipts), _) if receipts.contains("name_hash") => {
@@ -290,13 +290,13 @@ fn next_receipts_change(names: &Names<'_>, definition: &str) -> Option<Change> {
             "alter table {receipts} add constraint `{foreign_key}` foreign key (scope, idempotency_key) \
              references {records} (scope, idempotency_key) on delete cascade, algorithm = inplace"
         );
-        return Some(Change::required(Flaw::Untied, add));
+        return Some(Change::required(Flaw::ReceiptsUnlinked, add));
     }
 
     // A foreign key follows its table through a rename, so after a swap it still references the old records table.
     let stale = foreign_keys.iter().find(|key| !key.cascades_from(names.unquoted_records))?;
     let remove = format!("alter table {receipts} drop foreign key `{}`", stale.name);
-    Some(Change::required(Flaw::Untied, remove))
+    Some(Change::required(Flaw::ReceiptsUnlinked, remove))
 }
 
 impl Change {
@@ -342,7 +342,12 @@ impl<'a> Names<'a> {
         // A renamed table may still hold the usual name of the foreign key, so each further name has a number.
         let usual_name = table.foreign_key_name();
         let foreign_key = if taken_names == 0 { usual_name } else { format!("{usual_name}{taken_names}") };
-        Self { records: table.name(), unquoted_records: &table.table, receipts: table.receipts_name(), foreign_key }
+        Self {
+            records: table.name(),
+            unquoted_records: &table.unqualified_name,
+            receipts: table.receipts_name(),
+            foreign_key,
+        }
     }
 }
 

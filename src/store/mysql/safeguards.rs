@@ -15,7 +15,7 @@ use super::{
     session::{BEGIN, BEGIN_READ_WRITE, ROLLBACK},
 };
 use crate::store::sql::{
-    connections::close_idle, mysql_number, retries::is_read_only, server::send_ending, transaction::ended_early,
+    connections::close_idle, mysql_number, retries::is_read_only, server::end_transaction, transaction::ended_early,
 };
 
 /// Sets the savepoint that exists for as long as the transaction does.
@@ -128,18 +128,18 @@ pub(super) async fn undo_with(
     clean_up: &[String],
 ) -> Result<(), Error> {
     let Err(error) =
-        send_ending::<MySql>(&mut transaction, &format!("{RELEASE_SAVEPOINT}; {rollback}; {ALLOW_WRITES}")).await
+        end_transaction::<MySql>(&mut transaction, &format!("{RELEASE_SAVEPOINT}; {rollback}; {ALLOW_WRITES}")).await
     else {
         return Ok(());
     };
 
     for statement in clean_up {
-        let _ = send_ending::<MySql>(&mut transaction, statement).await;
+        let _ = end_transaction::<MySql>(&mut transaction, statement).await;
     }
-    let is_restored = send_ending::<MySql>(&mut transaction, &format!("{ROLLBACK}; {ALLOW_WRITES}")).await.is_ok();
+    let is_restored = end_transaction::<MySql>(&mut transaction, &format!("{ROLLBACK}; {ALLOW_WRITES}")).await.is_ok();
     if !is_restored {
         // No other handler may get a session that could not be restored.
-        let _ = send_ending::<MySql>(&mut transaction, KILL_SESSION).await;
+        let _ = end_transaction::<MySql>(&mut transaction, KILL_SESSION).await;
     }
     Err(explain_early_end(error))
 }

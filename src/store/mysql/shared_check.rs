@@ -41,7 +41,7 @@ impl SharedCheck {
 
     /// Returns a receiver for the running check, after starting `check` if none was running.
     fn subscribe(&self, home: &Home, check: impl Future<Output = CheckResult> + Send + 'static) -> ResultReceiver {
-        let has_moved = home.enter();
+        let has_moved = home.note_caller();
         let latest = if has_moved { &self.after_move } else { &self.before_move };
         let mut latest = latest.lock().unwrap_or_else(PoisonError::into_inner);
 

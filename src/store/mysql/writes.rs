@@ -115,8 +115,8 @@ fn add_writes(mut message: Message, calls: &[Call]) -> Message {
 /// Adds the statement for one renewal, completion or release.
 pub(super) fn add_write(message: Message, call: &Call) -> Message {
     match &call.write {
-        Write::Renew(token, lease, steps) => add_renewal(message, &call.id, *token, *lease, steps.as_ref()),
-        Write::Complete(token, response, retention) => {
+        Write::Renew { token, lease, steps } => add_renewal(message, &call.id, *token, *lease, steps.as_ref()),
+        Write::Complete { token, response, retention } => {
             let status = Value::status_of(response);
             let message = add_completion(message, status, Value::Bytes(response.as_encoded()), *retention);
             append_is_owned(message, &call.id, *token)
@@ -153,14 +153,14 @@ fn add_renewal(message: Message, id: &RecordId, token: Token, lease: Lease, step
     let start_of_steps = Value::Bytes(&steps[..steps.len().min(version::END)]);
 
     let values = [
-        Value::duration(lease.term),   // lease_until
-        Value::duration(lease.life()), // expires_at
-        purge_delay,                   // the earliest purge_at that can stay
-        purge_delay,                   // the latest purge_at that can stay
-        purge_delay,                   // the new purge_at
-        start_of_steps,                // whether the new list has a version
-        start_of_steps,                // the number of that version
-        Value::Bytes(steps),           // response_body
+        Value::duration(lease.term),             // lease_until
+        Value::duration(lease.total_lifetime()), // expires_at
+        purge_delay,                             // the earliest purge_at that can stay
+        purge_delay,                             // the latest purge_at that can stay
+        purge_delay,                             // the new purge_at
+        start_of_steps,                          // whether the new list has a version
+        start_of_steps,                          // the number of that version
+        Value::Bytes(steps),                     // response_body
         record.scope(),
         record.key(),
         Value::token(&token),
@@ -215,7 +215,7 @@ impl<'a> SharedCompletion<'a> {
     /// Returns `None` unless the calls are several completions with one retention and different tokens.
     fn of(calls: &'a [Call]) -> Option<Self> {
         let [first, _second, ..] = calls else { return None };
-        let Write::Complete(_, _, shared_retention) = first.write else { return None };
+        let Write::Complete { retention: shared_retention, .. } = first.write else { return None };
         if shared_retention < MIN_SHARED_RETENTION {
             return None;
         }
@@ -224,7 +224,7 @@ impl<'a> SharedCompletion<'a> {
         let mut responses = Vec::new();
         let mut tokens = HashSet::new();
         for call in calls {
-            let Write::Complete(token, response, retention) = &call.write else { return None };
+            let Write::Complete { token, response, retention } = &call.write else { return None };
             if *retention != shared_retention {
                 return None;
             }

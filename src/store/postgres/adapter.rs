@@ -15,7 +15,7 @@ use super::{
 };
 use crate::store::{
     Claim, Fenced, RecordId, StoreError, Token,
-    batch::{Call, Write, WriteResult},
+    batch::{Call, SendMode, Write, WriteResult},
     sql::server::{Change, Lookup, Records, impl_store_traits},
 };
 
@@ -37,10 +37,13 @@ impl Records for PgDialect {
         table: &Table,
         session: &mut Session,
         calls: &[Call],
-        is_fallback: bool,
+        mode: SendMode,
     ) -> Result<Vec<WriteResult>, StoreError> {
         // All other calls wait while the parts of a failed batch are resent, so a locked row has to fail quickly.
-        let lock_timeout_ms = if is_fallback { SHORT_LOCK_TIMEOUT_MS } else { LOCK_TIMEOUT_MS };
+        let lock_timeout_ms = match mode {
+            SendMode::Batch => LOCK_TIMEOUT_MS,
+            SendMode::Fallback => SHORT_LOCK_TIMEOUT_MS,
+        };
         let mut outcomes = write(table, session, calls, lock_timeout_ms).await?;
         repeated_writes::confirm(table, session, calls, &mut outcomes).await;
         Ok(outcomes)
@@ -68,14 +71,14 @@ impl Records for PgDialect {
         changes::replace_token(table, session, id, claim).await
     }
 
-    async fn keep(
+    async fn keep_abandoned(
         table: &Table,
         session: &mut Session,
         id: &RecordId,
         token: Token,
         unsettled: Duration,
     ) -> Result<Fenced, StoreError> {
-        changes::keep(table, session, id, token, unsettled).await
+        changes::keep_abandoned(table, session, id, token, unsettled).await
     }
 
     async fn change_completed(
@@ -115,12 +118,12 @@ async fn write(
             return Ok(vec![outcome]);
         }
         Write::Claim(_) => return claims::claim_batch(table, session, calls, lock_timeout_ms).await,
-        Write::Renew(..) => (&statements.renew, renew_parameters(calls, lock_timeout_ms)),
-        Write::Complete(token, response, retention) if is_single => {
+        Write::Renew { .. } => (&statements.renew, renew_parameters(calls, lock_timeout_ms)),
+        Write::Complete { token, response, retention } if is_single => {
             let values = complete_one_parameters(&first.id, *token, response, *retention, lock_timeout_ms);
             (&statements.complete_one, values)
         }
-        Write::Complete(..) => (&statements.complete, complete_parameters(calls, lock_timeout_ms)),
+        Write::Complete { .. } => (&statements.complete, complete_parameters(calls, lock_timeout_ms)),
         Write::Release(_) => (&statements.release, release_parameters(calls, lock_timeout_ms)),
     };
 

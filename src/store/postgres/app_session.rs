@@ -10,7 +10,7 @@ use sqlx::{AssertSqlSafe, Connection, Error, PgConnection, PgPool, Postgres, Row
 
 use super::sqlstate::{FEATURE_NOT_SUPPORTED, NO_ACTIVE_SQL_TRANSACTION, has_code};
 use crate::store::sql::{
-    is_forbidden, retries::is_broken, server::send_ending, switchover::Switchover, transaction::ended_early,
+    is_forbidden, retries::is_broken, server::end_transaction, switchover::Switchover, transaction::ended_early,
 };
 
 /// Marks the transaction in which the application's code runs. The mark disappears when that transaction ends.
@@ -173,7 +173,7 @@ pub(super) async fn undo(
         // Unlike a plain `rollback`, `rollback and chain` fails if no transaction is open. The message leaves an empty
         // transaction open, which the driver ends.
         let rollback = format!("rollback and chain; {restore} commit and chain; {TERMINATE} {IF_READ_ONLY}");
-        match send_ending::<Postgres>(connection, &rollback).await {
+        match end_transaction::<Postgres>(connection, &rollback).await {
             Ok(()) => return Ok(()),
             Err(error) if has_code(&error, NO_ACTIVE_SQL_TRANSACTION) => {}
             Err(error) => failure = error,
@@ -183,7 +183,7 @@ pub(super) async fn undo(
     // The transaction has not ended as it should, but the session still has to be restored. If that fails too, the
     // connection is broken, and the pool closes it.
     let clean_up = format!("rollback; {restore} {TERMINATE} {IF_READ_ONLY}");
-    if send_ending::<Postgres>(connection, &clean_up).await.is_err() {
+    if end_transaction::<Postgres>(connection, &clean_up).await.is_err() {
         switchover.note();
     }
     Err(failure)

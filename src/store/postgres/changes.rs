@@ -60,15 +60,15 @@ pub(super) async fn replace_token(
     claim: &Claim,
 ) -> Result<Fenced, StoreError> {
     let values = [
-        Value::scope(id),                            // $1
-        Value::key(id),                              // $2
-        Value::token(claim.token),                   // $3
-        Value::blob(claim.fingerprint.as_bytes()),   // $4
-        Value::duration(claim.lease.term),           // $5
-        Value::duration(claim.lease.life()),         // $6
-        Value::duration(initial_purge_delay(claim)), // $7
-        Value::integer(SHORT_LOCK_TIMEOUT_MS),       // $8
-        Value::token(replaced_token(claim)),         // $9
+        Value::scope(id),                              // $1
+        Value::key(id),                                // $2
+        Value::token(claim.token),                     // $3
+        Value::blob(claim.fingerprint.as_bytes()),     // $4
+        Value::duration(claim.lease.term),             // $5
+        Value::duration(claim.lease.total_lifetime()), // $6
+        Value::duration(initial_purge_delay(claim)),   // $7
+        Value::integer(SHORT_LOCK_TIMEOUT_MS),         // $8
+        Value::token(replaced_token(claim)),           // $9
     ];
     let rows = table.fetch(session, &table.statements().replace_token, &values).await?;
 
@@ -76,7 +76,7 @@ pub(super) async fn replace_token(
         return Ok(Fenced::Lost);
     };
     if !read_flag(row, IS_WRITTEN_COLUMN)? {
-        return Err(StoreError::unavailable("the record is locked").with(Retry::RowLocked));
+        return Err(StoreError::unavailable("the record is locked").with_retry(Retry::RowLocked));
     }
     Ok(Fenced::Applied)
 }
@@ -91,7 +91,7 @@ where t.scope = $1::text and t.idempotency_key = $2::text and t.token = $3::uuid
 returning 1::int8";
 
 /// Keeps an abandoned record for `lifetime`, counted from the end of its lease.
-pub(super) async fn keep(
+pub(super) async fn keep_abandoned(
     table: &Table,
     session: &mut Session,
     id: &RecordId,
@@ -106,7 +106,7 @@ pub(super) async fn keep(
         Value::duration(lifetime),              // $5
         Value::duration(purge_after(lifetime)), // $6
     ];
-    let rows = table.fetch(session, &table.statements().keep, &values).await?;
+    let rows = table.fetch(session, &table.statements().keep_abandoned, &values).await?;
     Ok(read_fenced(&rows))
 }
 

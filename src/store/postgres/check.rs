@@ -51,7 +51,7 @@ impl Table {
         // and the receipts table on its next use. A store that has already resolved its table keeps its statements.
         let resolved = self.look_up().await?;
         let _ = self.dialect.resolved.set(resolved);
-        self.resolve().await?.receipts.doubt();
+        self.resolve().await?.receipts.forget_table();
 
         self.check_structure().await?;
 
@@ -68,12 +68,13 @@ impl Table {
     /// Claims, renews and completes a trial record, purges no records, and rolls everything back.
     async fn try_writes(&self, connection: &mut PgConnection) -> Result<(), StoreError> {
         let name = self.name();
-        let failed = |error| self.failed(error);
-        let mut transaction = connection.begin_with("begin isolation level read committed").await.map_err(failed)?;
+        let to_store_error = |error| self.to_store_error(error);
+        let mut transaction =
+            connection.begin_with("begin isolation level read committed").await.map_err(to_store_error)?;
 
         // The privileges are read first, because a failed write aborts the transaction.
         let query = sqlx::query_scalar(MISSING_PRIVILEGES).bind(&name).persistent(false);
-        let missing_privileges: Option<String> = query.fetch_one(&mut *transaction).await.map_err(failed)?;
+        let missing_privileges: Option<String> = query.fetch_one(&mut *transaction).await.map_err(to_store_error)?;
         let explain = |verb, error| explain_failure(&name, verb, &error, missing_privileges.as_deref());
 
         for (verb, call) in trial_writes() {
@@ -87,7 +88,7 @@ impl Table {
         let purged = execute(&mut transaction, self.dialect.protocol, &self.statements().purge, &values).await;
         purged.map_err(|error| explain("purge", error))?;
 
-        transaction.rollback().await.map_err(failed)
+        transaction.rollback().await.map_err(to_store_error)
     }
 
     /// Sends a trial write as a batch of one call, and returns its rows.

@@ -101,15 +101,15 @@ const INSERT_PARAMETER_COUNT: usize = 8;
 /// Lists the parameters of both [`INSERT`] and [`TAKE_OVER_OR_READ`].
 fn claim_parameters<'a>(id: &'a RecordId, claim: &'a Claim, lock_timeout_ms: i64) -> Vec<Value<'a>> {
     vec![
-        Value::scope(id),                            // $1
-        Value::key(id),                              // $2
-        Value::token(claim.token),                   // $3
-        Value::blob(claim.fingerprint.as_bytes()),   // $4
-        Value::duration(claim.lease.term),           // $5
-        Value::duration(claim.lease.life()),         // $6
-        Value::duration(initial_purge_delay(claim)), // $7
-        Value::integer(lock_timeout_ms),             // $8
-        Value::token(replaced_token(claim)),         // $9
+        Value::scope(id),                              // $1
+        Value::key(id),                                // $2
+        Value::token(claim.token),                     // $3
+        Value::blob(claim.fingerprint.as_bytes()),     // $4
+        Value::duration(claim.lease.term),             // $5
+        Value::duration(claim.lease.total_lifetime()), // $6
+        Value::duration(initial_purge_delay(claim)),   // $7
+        Value::integer(lock_timeout_ms),               // $8
+        Value::token(replaced_token(claim)),           // $9
     ]
 }
 
@@ -195,14 +195,14 @@ pub(super) fn insert_or_read_parameters<'a>(batch: &[&mut PendingClaim<'a>], loc
     let ids = || batch.iter().map(|pending| &pending.call.id);
     let claims = || batch.iter().map(|pending| pending.claim);
     vec![
-        Value::scopes(ids()),                                       // $1
-        Value::keys(ids()),                                         // $2
-        Value::tokens(claims().map(|claim| claim.token)),           // $3
-        Value::Blobs(claims().map(fingerprint_bytes).collect()),    // $4
-        Value::durations(claims().map(|claim| claim.lease.term)),   // $5
-        Value::durations(claims().map(|claim| claim.lease.life())), // $6
-        Value::durations(claims().map(initial_purge_delay)),        // $7
-        batch_settings(lock_timeout_ms),                            // $8
+        Value::scopes(ids()),                                                 // $1
+        Value::keys(ids()),                                                   // $2
+        Value::tokens(claims().map(|claim| claim.token)),                     // $3
+        Value::Blobs(claims().map(fingerprint_bytes).collect()),              // $4
+        Value::durations(claims().map(|claim| claim.lease.term)),             // $5
+        Value::durations(claims().map(|claim| claim.lease.total_lifetime())), // $6
+        Value::durations(claims().map(initial_purge_delay)),                  // $7
+        batch_settings(lock_timeout_ms),                                      // $8
     ]
 }
 
@@ -265,15 +265,15 @@ fn take_over_or_remove_parameters<'a>(batch: &[&mut PendingClaim<'a>], lock_time
     let ids = || batch.iter().map(|pending| &pending.call.id);
     let claims = || batch.iter().map(|pending| pending.claim);
     vec![
-        Value::scopes(ids()),                                       // $1
-        Value::keys(ids()),                                         // $2
-        Value::tokens(claims().map(|claim| claim.token)),           // $3
-        Value::Blobs(claims().map(fingerprint_bytes).collect()),    // $4
-        Value::durations(claims().map(|claim| claim.lease.term)),   // $5
-        Value::durations(claims().map(|claim| claim.lease.life())), // $6
-        Value::durations(claims().map(initial_purge_delay)),        // $7
-        batch_settings(lock_timeout_ms),                            // $8
-        Value::tokens(claims().map(replaced_token)),                // $9
+        Value::scopes(ids()),                                                 // $1
+        Value::keys(ids()),                                                   // $2
+        Value::tokens(claims().map(|claim| claim.token)),                     // $3
+        Value::Blobs(claims().map(fingerprint_bytes).collect()),              // $4
+        Value::durations(claims().map(|claim| claim.lease.term)),             // $5
+        Value::durations(claims().map(|claim| claim.lease.total_lifetime())), // $6
+        Value::durations(claims().map(initial_purge_delay)),                  // $7
+        batch_settings(lock_timeout_ms),                                      // $8
+        Value::tokens(claims().map(replaced_token)),                          // $9
     ]
 }
 

@@ -23,9 +23,10 @@ use crate::store::{
     Committed, StoreError,
     batch::{Call, Write},
     sql::{
-        code, is_forbidden,
+        is_forbidden,
         logging::{can_mute, muted},
         rows::Columns,
+        sqlstate,
         transaction::Completion,
     },
 };
@@ -81,7 +82,7 @@ async fn switch_to_store_role(
     resolved: &Resolved,
 ) -> Result<String, StoreError> {
     let switched = execute(connection, table.dialect.protocol, &resolved.statements.switch_role, &[]).await;
-    let rows = switched.map_err(|error| table.failed(error))?;
+    let rows = switched.map_err(|error| table.to_store_error(error))?;
     let row = rows.first().ok_or_else(|| StoreError::unavailable("the database returned no row"))?;
 
     if read_flag(row, IS_UNEXPECTED_ROLE_COLUMN)? {
@@ -123,9 +124,9 @@ async fn call_function_and_commit(
         // The privilege was revoked, or the handler has switched to a role that lacks it.
         resolved.has_complete_function.store(false, Relaxed);
         sessions.note_role_switch();
-        return Err(table.failed(error));
+        return Err(table.to_store_error(error));
     }
-    match code(&error).as_deref() {
+    match sqlstate(&error).as_deref() {
         Some(RUN_LOST) => Ok(Completion::Uncommitted(Committed::Lost)),
         Some(TRANSACTION_ENDED) => Ok(Completion::Uncommitted(Committed::Ended)),
         Some(UNEXPECTED_ROLE) => {
@@ -134,9 +135,9 @@ async fn call_function_and_commit(
         }
         Some(UNDEFINED_FUNCTION) => {
             resolved.has_complete_function.store(false, Relaxed);
-            Err(table.failed(error))
+            Err(table.to_store_error(error))
         }
-        _ => Err(table.failed(error)),
+        _ => Err(table.to_store_error(error)),
     }
 }
 
@@ -180,7 +181,7 @@ end"
 /// Lists the parameters of both [`function_body`] and [`COMPLETE_IN_TRANSACTION`]. `handler_role` is the role to return
 /// to, or `None` if the session has not switched to the store's role.
 fn parameters<'a>(call: &'a Call, handler_role: Option<&'a str>) -> Vec<Value<'a>> {
-    let Write::Complete(token, response, retention) = &call.write else {
+    let Write::Complete { token, response, retention } = &call.write else {
         unreachable!("a transaction writes only completions")
     };
     vec![
@@ -242,7 +243,7 @@ async fn complete_with_statement(
             if is_forbidden(&error) {
                 sessions.note_role_switch();
             }
-            return Err(table.failed(error));
+            return Err(table.to_store_error(error));
         }
     };
 
@@ -278,7 +279,7 @@ fn is_refused_after_end(table: &Table, error: &Error) -> bool {
 
 async fn select_if_open(table: &Table, connection: &mut PgConnection) -> Result<Vec<PgRow>, StoreError> {
     let selected = execute(connection, table.dialect.protocol, &table.statements().is_open, &[]).await;
-    selected.map_err(|error| table.failed(error))
+    selected.map_err(|error| table.to_store_error(error))
 }
 
 /// Returns the error for a handler that has switched roles although the store believed that it could not. The retry

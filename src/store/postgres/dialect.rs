@@ -27,10 +27,11 @@ use crate::store::{
     StoreError,
     error::Retry,
     sql::{
-        code, missing,
+        explain_missing_table,
         receipts::Receipts,
         retries::is_broken,
         server::{self, Dialect},
+        sqlstate,
     },
 };
 
@@ -121,8 +122,8 @@ impl Table {
     }
 
     /// Returns the error that says that the table does not exist, and how to create it.
-    pub(super) fn missing(&self, source: Option<Error>) -> StoreError {
-        StoreError::unavailable(missing("PostgresStore", &self.name(), source))
+    pub(super) fn missing_table_error(&self, source: Option<Error>) -> StoreError {
+        StoreError::unavailable(explain_missing_table("PostgresStore", &self.name(), source))
     }
 }
 
@@ -135,8 +136,8 @@ impl Dialect for PgDialect {
             return resolved.name.clone();
         }
         match &table.schema {
-            Some(schema) => format!("\"{schema}\".\"{}\"", table.table),
-            None => format!("\"{}\"", table.table),
+            Some(schema) => format!("\"{schema}\".\"{}\"", table.unqualified_name),
+            None => format!("\"{}\"", table.unqualified_name),
         }
     }
 
@@ -166,19 +167,19 @@ impl Dialect for PgDialect {
         Ok(rows.is_empty())
     }
 
-    fn failed(table: &Table, error: Error) -> StoreError {
+    fn convert_error(table: &Table, error: Error) -> StoreError {
         if is_broken(&error) {
-            return StoreError::unavailable(error).with(Retry::Resend);
+            return StoreError::unavailable(error).with_retry(Retry::Resend);
         }
-        let Some(code) = code(&error) else {
+        let Some(code) = sqlstate(&error) else {
             return StoreError::unavailable(error);
         };
 
         match code.as_str() {
-            sqlstate::UNDEFINED_TABLE | sqlstate::INVALID_SCHEMA_NAME => table.missing(Some(error)),
-            sqlstate::LOCK_NOT_AVAILABLE => StoreError::unavailable(error).with(Retry::RowLocked),
+            sqlstate::UNDEFINED_TABLE | sqlstate::INVALID_SCHEMA_NAME => table.missing_table_error(Some(error)),
+            sqlstate::LOCK_NOT_AVAILABLE => StoreError::unavailable(error).with_retry(Retry::RowLocked),
             sqlstate::SERIALIZATION_FAILURE | sqlstate::DEADLOCK_DETECTED => {
-                StoreError::unavailable(error).with(Retry::Conflict)
+                StoreError::unavailable(error).with_retry(Retry::Conflict)
             }
             _ => convert_by_class(&code[..2], error),
         }
@@ -187,7 +188,7 @@ impl Dialect for PgDialect {
     /// Returns whether a value cannot be represented in the database's encoding, is too long, or violates a check or an
     /// index.
     fn is_about_values(error: &Error) -> bool {
-        let Some(code) = code(error) else { return false };
+        let Some(code) = sqlstate(error) else { return false };
         match code.as_str() {
             sqlstate::UNTRANSLATABLE_CHARACTER
             | sqlstate::CHARACTER_NOT_IN_REPERTOIRE
@@ -215,5 +216,5 @@ fn convert_by_class(error_class: &str, error: Error) -> StoreError {
     let error = if rejects_value { StoreError::rejected(error) } else { StoreError::unavailable(error) };
 
     // A single call may have caused the error, and it must not fail the other calls of its batch.
-    error.with(Retry::SplitBatch)
+    error.with_retry(Retry::SplitBatch)
 }

@@ -56,13 +56,13 @@ pub(super) fn renew_parameters(calls: &[Call], lock_timeout_ms: i64) -> Vec<Valu
     let mut lifetimes = Vec::with_capacity(calls.len());
     let mut purge_delays = Vec::with_capacity(calls.len());
     for call in calls {
-        let Write::Renew(_, lease, steps) = &call.write else { unreachable!("a batch has calls of one kind") };
+        let Write::Renew { lease, steps, .. } = &call.write else { unreachable!("a batch has calls of one kind") };
         match steps {
             Some(steps) => step_lists.push(steps.as_encoded()),
             None => step_lists.push(NO_NEW_STEPS),
         }
         lease_terms.push(micros(lease.term));
-        lifetimes.push(micros(lease.life()));
+        lifetimes.push(micros(lease.total_lifetime()));
         purge_delays.push(micros(purge_after(lease.unsettled)));
     }
 
@@ -104,7 +104,7 @@ pub(super) fn complete_parameters(calls: &[Call], lock_timeout_ms: i64) -> Vec<V
     let mut statuses = Vec::with_capacity(calls.len());
     let mut retentions = Vec::with_capacity(calls.len());
     for call in calls {
-        let Write::Complete(_, response, retention) = &call.write else {
+        let Write::Complete { response, retention, .. } = &call.write else {
             unreachable!("a batch has calls of one kind")
         };
         responses.push(response.as_encoded());

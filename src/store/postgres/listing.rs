@@ -23,14 +23,14 @@ impl Listing for PostgresStore {
     const MARKS: Marks = Marks::AtRenewal;
 
     async fn by_key(&self, filter: &Filter, after: Position, limit: i64) -> Result<Vec<PgRow>, StoreError> {
-        let table = &self.body.table;
+        let table = &self.inner.table;
         let values = list_parameters(filter, after, limit);
         let session = table.acquire_for_listing(filter).await?;
         fetch_page(table, session, &table.statements().list, &values).await
     }
 
     async fn by_purge_at(&self, window: Window, limit: i64) -> Result<Vec<PgRow>, StoreError> {
-        let table = &self.body.table;
+        let table = &self.inner.table;
         let values = list_by_purge_at_parameters(window, limit);
         let session = table.acquire().await?;
         fetch_page(table, session, &table.statements().list_by_purge_at, &values).await
@@ -51,7 +51,7 @@ order by t.scope, t.idempotency_key limit $4::int8";
 
 fn list_parameters(filter: &Filter, after: Position, limit: i64) -> [Value<'static>; 5] {
     let lists_all_scopes = filter.wanted_scope().is_none();
-    let last_scope = if lists_all_scopes { String::new() } else { after.last };
+    let last_scope = if lists_all_scopes { String::new() } else { after.last_scope };
     [
         Value::text(after.scope),                // $1
         Value::text(after.key),                  // $2
@@ -108,5 +108,5 @@ async fn fetch_page(
 ) -> Result<Vec<PgRow>, StoreError> {
     let time_limit = table.statement_time.max(MAINTENANCE_TIMEOUT);
     let result = table.fetch_in_transaction(session, BEGIN_LIST.to_owned(), time_limit, statement, values).await?;
-    result.map_err(|error| table.failed(error))
+    result.map_err(|error| table.to_store_error(error))
 }

@@ -54,11 +54,11 @@ struct Client {
 impl Table {
     /// Returns whether a prepared statement may be missing when it is executed, or may belong to another client.
     pub(super) async fn loses_statements(&self) -> Result<bool, StoreError> {
-        let failed = |error| self.failed(error);
-        let mut session = self.connections.acquire().await.map_err(failed)?;
+        let to_store_error = |error| self.to_store_error(error);
+        let mut session = self.connections.acquire().await.map_err(to_store_error)?;
 
         let result_or_timeout = timeout(MAINTENANCE_TIMEOUT, is_direct_or_tracked(session.start()?)).await;
-        let keeps_statements = session.finish(result_or_timeout)?.map_err(failed)?;
+        let keeps_statements = session.finish(result_or_timeout)?.map_err(to_store_error)?;
         if keeps_statements {
             return Ok(false);
         }
@@ -115,7 +115,7 @@ impl Table {
     }
 
     async fn open_client(&self) -> Result<Client, StoreError> {
-        let session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
+        let session = self.connections.acquire().await.map_err(|error| self.to_store_error(error))?;
         self.identify(session).await
     }
 
@@ -131,11 +131,11 @@ impl Table {
     }
 
     async fn backend_pid(&self, session: &mut Session) -> Result<i32, StoreError> {
-        let failed = |error| self.failed(error);
+        let to_store_error = |error| self.to_store_error(error);
         let query = sqlx::raw_sql("select pg_backend_pid()").fetch_one(session.start()?);
         let result_or_timeout = timeout(MAINTENANCE_TIMEOUT, query).await;
-        let row = session.finish(result_or_timeout)?.map_err(failed)?;
-        row.try_get(0).map_err(failed)
+        let row = session.finish(result_or_timeout)?.map_err(to_store_error)?;
+        row.try_get(0).map_err(to_store_error)
     }
 }
 

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::store::{
     RecordId, StoreError, Token,
-    sql::rows::{Columns, identity, micros},
+    sql::rows::{Columns, micros, stored_id},
 };
 
 /// Makes the server return bytes in hexadecimal, which is the only text format of bytes that sqlx can read.
@@ -64,7 +64,7 @@ pub(super) enum Value<'a> {
 impl<'a> Value<'a> {
     /// Returns the scopes of records, in the form in which the table stores them.
     pub(super) fn scopes(ids: impl IntoIterator<Item = &'a RecordId>) -> Self {
-        Self::Texts(ids.into_iter().map(identity).map(|(scope, _key)| scope).collect())
+        Self::Texts(ids.into_iter().map(stored_id).map(|(scope, _key)| scope).collect())
     }
 
     pub(super) fn keys(ids: impl IntoIterator<Item = &'a RecordId>) -> Self {

@@ -29,7 +29,7 @@ pub(super) async fn remove_expired(table: &Table, limit: usize) -> Result<Option
     let rows = match table.fetch_in_transaction(session, begin, time_limit, statement, &values).await? {
         Ok(rows) => rows,
         Err(error) if has_code(&error, QUERY_CANCELED) => return Ok(None),
-        Err(error) => return Err(table.failed(error)),
+        Err(error) => return Err(table.to_store_error(error)),
     };
 
     let row = rows.first().ok_or_else(|| StoreError::unavailable("the purge returned no row"))?;

@@ -29,7 +29,7 @@ use crate::{
         sql::{
             connections::Purpose,
             receipts::{ReceiptTable, Wanted, unreadable},
-            rows::identity,
+            rows::stored_id,
         },
     },
 };
@@ -104,14 +104,14 @@ impl Table {
 select (case when count(*) = 1 then '1' when {IS_REPLICA} then 'tower-idempotency: {NO_FOREIGN_KEYS}'
     else 'tower-idempotency: {NOT_OWNER}' end)::int4 from added"
         );
-        self.statement(&before_parameter, &from_parameter, parameter)
+        self.new_receipt_statement(&before_parameter, &from_parameter, parameter)
     }
 }
 
 /// Returns the only parameter of the statement that inserts a receipt. It is a JSON array in ASCII, so the client's
 /// encoding does not matter.
 fn insert_parameter(id: &RecordId, token: Token, name_hash: &str, receipt: &StoredResponse) -> String {
-    let (scope, key) = identity(id);
+    let (scope, key) = stored_id(id);
     let elements = json!([
         hex(scope.as_bytes()),       // m.p ->> 0
         hex(key.as_bytes()),         // m.p ->> 1
@@ -205,7 +205,7 @@ impl ReceiptTable for Arc<Table> {
         let session = self.acquire().await?;
         let statement = &self.statements().read_receipts;
         let result = self.fetch_in_transaction(session, begin, self.statement_time, statement, &values).await?;
-        result.map_err(|error| self.failed(error))
+        result.map_err(|error| self.to_store_error(error))
     }
 }
 
@@ -232,8 +232,8 @@ left join lateral (
 ) r on true";
 
 fn read_receipts_parameters(batch: &[Wanted]) -> [Value<'_>; 5] {
-    let first_name_hashes = batch.iter().map(|wanted| wanted.names[0].as_slice()).collect();
-    let last_name_hashes = batch.iter().map(|wanted| wanted.names[1].as_slice()).collect();
+    let first_name_hashes = batch.iter().map(|wanted| wanted.name_hashes.first.as_slice()).collect();
+    let last_name_hashes = batch.iter().map(|wanted| wanted.name_hashes.last.as_slice()).collect();
     [
         Value::scopes(batch.iter().map(|wanted| &wanted.id)), // $1
         Value::keys(batch.iter().map(|wanted| &wanted.id)),   // $2

@@ -13,7 +13,7 @@ use super::{dialect::Table, pooler::IS_DIRECT, schema::MIGRATION_LOCK, session::
 use crate::store::{
     StoreError,
     error::Retry,
-    sql::repair::pauses::{OPTIONAL_TIMEOUT, pause, skipped},
+    sql::repair::pauses::{OPTIONAL_TIMEOUT, pause, warn_skipped},
 };
 
 mod inspection;
@@ -130,7 +130,7 @@ impl Table {
                 return Err(flaw.unrepaired(&name, error));
             }
             // The index on `purge_at` is the only optional change, and it comes last.
-            skipped(&name, "add the index on purge_at to");
+            warn_skipped(&name, "add the index on purge_at to");
             break;
         }
         Ok(())

@@ -18,7 +18,7 @@ use crate::store::{
     StoreError,
     sql::{
         FORMAT,
-        server::{MAINTENANCE_TIMEOUT, MARK, check_format},
+        server::{COMMENT_PREFIX, MAINTENANCE_TIMEOUT, check_format},
     },
 };
 
@@ -48,7 +48,7 @@ impl Table {
     /// Returns the SQL that creates the receipts table, and the index that its foreign key needs.
     pub(super) fn receipts_ddl(&self) -> String {
         let records = self.name();
-        let table = &self.table;
+        let table = &self.unqualified_name;
         let create_receipts = self.create_receipts_sql();
         format!(
             "create unique index if not exists \"{table}_token\" on {records} (scope, idempotency_key, token);\n\
@@ -68,7 +68,7 @@ impl Table {
     /// time of a claim, and a fifth of the time of a completion.
     fn create_records_sql(&self) -> String {
         let name = self.name();
-        let table = &self.table;
+        let table = &self.unqualified_name;
         format!(
             r#"create table if not exists {name} (
     scope text collate "C" not null,
@@ -87,7 +87,7 @@ impl Table {
     primary key (scope, idempotency_key)
 ) with (fillfactor = {FILL_FACTOR});
 create index if not exists "{table}_purge_at" on {name} (purge_at);
-comment on table {name} is '{MARK}{FORMAT}';
+comment on table {name} is '{COMMENT_PREFIX}{FORMAT}';
 comment on column {name}.scope is 'the tenant, account or user of the key; empty without a scope';
 comment on column {name}.status is 'STARTED until the response is stored, then COMPLETED';
 comment on column {name}.attempt is '1, and one more for each run after an interrupted one';
@@ -123,7 +123,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
 
     /// Creates the records table and these functions, and makes the store use them.
     pub(super) async fn migrate(&self, functions: &[Function]) -> Result<(), StoreError> {
-        let mut session = self.connections.acquire().await.map_err(|error| self.failed(error))?;
+        let mut session = self.connections.acquire().await.map_err(|error| self.to_store_error(error))?;
         let migrated = self.create_under_lock(session.start()?, functions).await?;
         session.succeed();
 
@@ -144,28 +144,29 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         connection: &mut PgConnection,
         functions: &[Function],
     ) -> Result<Migrated, StoreError> {
-        let failed = |error| self.failed(error);
+        let to_store_error = |error| self.to_store_error(error);
 
         // At read committed, each statement sees what others have created while this transaction waited for the lock.
         // The database's default level might hide that.
-        let mut transaction = connection.begin_with("begin isolation level read committed").await.map_err(failed)?;
+        let mut transaction =
+            connection.begin_with("begin isolation level read committed").await.map_err(to_store_error)?;
         let lock = AssertSqlSafe(format!("select pg_advisory_xact_lock({MIGRATION_LOCK})"));
-        sqlx::raw_sql(lock).execute(&mut *transaction).await.map_err(failed)?;
+        sqlx::raw_sql(lock).execute(&mut *transaction).await.map_err(to_store_error)?;
 
         let resolved = match self.find(&mut transaction).await? {
             Some(resolved) => resolved,
             None => {
-                self.create_schema_and_table(&mut transaction).await.map_err(failed)?;
-                self.find(&mut transaction).await?.ok_or_else(|| self.missing(None))?
+                self.create_schema_and_table(&mut transaction).await.map_err(to_store_error)?;
+                self.find(&mut transaction).await?.ok_or_else(|| self.missing_table_error(None))?
             }
         };
 
         for function in functions {
-            function.create(&mut transaction, &resolved.name).await.map_err(failed)?;
+            function.create(&mut transaction, &resolved.name).await.map_err(to_store_error)?;
         }
-        let functions = UsableFunctions::find(&mut transaction, &resolved.name).await.map_err(failed)?;
+        let functions = UsableFunctions::find(&mut transaction, &resolved.name).await.map_err(to_store_error)?;
 
-        transaction.commit().await.map_err(failed)?;
+        transaction.commit().await.map_err(to_store_error)?;
         Ok(Migrated { resolved, functions })
     }
 
@@ -195,29 +196,29 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
 
         match found? {
             Some(resolved) => Ok(Arc::new(resolved)),
-            None => Err(self.missing(None)),
+            None => Err(self.missing_table_error(None)),
         }
     }
 
     /// Describes the records table, or returns `None` if it does not exist. Fails if the table has another format.
     async fn find(&self, connection: &mut PgConnection) -> Result<Option<Resolved>, StoreError> {
-        let failed = |error| self.failed(error);
+        let to_store_error = |error| self.to_store_error(error);
         let name = self.name();
         let query = AssertSqlSafe(describe_table_query(&name));
-        let row = sqlx::raw_sql(query).fetch_optional(&mut *connection).await.map_err(failed)?;
+        let row = sqlx::raw_sql(query).fetch_optional(&mut *connection).await.map_err(to_store_error)?;
         let Some(row) = row else { return Ok(None) };
-        let text = |column: usize| row.try_get::<Option<String>, _>(column).map_err(failed);
+        let text = |column: usize| row.try_get::<Option<String>, _>(column).map_err(to_store_error);
 
         // A table that was copied or restored without its comment is recognized by its columns.
         check_format(&name, text(COMMENT_COLUMN)?.as_deref(), text(COLUMN_NAMES_COLUMN)?.as_deref())?;
 
         // The schema may come from the search path, so its name may contain any character.
         let schema = text(SCHEMA_COLUMN)?.unwrap_or_default().replace('"', "\"\"");
-        let qualified_name = format!("\"{schema}\".\"{}\"", self.table);
+        let qualified_name = format!("\"{schema}\".\"{}\"", self.unqualified_name);
 
         // This is the role that the session has switched to, or `none`.
         let role = text(ROLE_COLUMN)?.unwrap_or_default();
-        let functions = UsableFunctions::find(connection, &qualified_name).await.map_err(failed)?;
+        let functions = UsableFunctions::find(connection, &qualified_name).await.map_err(to_store_error)?;
         Ok(Some(Resolved::new(qualified_name, &role, &functions)))
     }
 }

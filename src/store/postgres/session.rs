@@ -23,9 +23,10 @@ use super::{
 use crate::store::{
     StoreError,
     sql::{
-        code, connections,
+        connections,
         retries::{MAX_TRIES, RETRY_DELAY},
         server::MAINTENANCE_TIMEOUT,
+        sqlstate,
     },
 };
 
@@ -74,7 +75,7 @@ impl Table {
         let result = session.finish(result_or_timeout)?;
 
         unanswered.disarm();
-        result.map_err(|error| self.failed(error))
+        result.map_err(|error| self.to_store_error(error))
     }
 
     /// Sends a statement in a transaction of its own, which the SQL in `begin` starts.
@@ -109,7 +110,7 @@ impl Table {
     pub(super) async fn fetch_raw(&self, session: &mut Session, sql: &str) -> Result<Vec<PgRow>, StoreError> {
         let tagged = AssertSqlSafe(format!("{TAG} {sql}"));
         let result = sqlx::raw_sql(tagged).fetch_all(session.start()?).await;
-        session.finish(Ok(result))?.map_err(|error| self.failed(error))
+        session.finish(Ok(result))?.map_err(|error| self.to_store_error(error))
     }
 
     /// Sends a query for a check or a migration, and returns the text in the first column of its first row. Returns
@@ -121,7 +122,7 @@ impl Table {
         };
 
         match result?.first() {
-            Some(row) => row.try_get(0).map_err(|error| self.failed(error)),
+            Some(row) => row.try_get(0).map_err(|error| self.to_store_error(error)),
             None => Ok(None),
         }
     }
@@ -145,7 +146,7 @@ impl Table {
 
 /// Returns whether a statement has done nothing because of a concurrent transaction, and may succeed next time.
 fn is_conflict(error: &Error) -> bool {
-    matches!(code(error).as_deref(), Some(SERIALIZATION_FAILURE | DEADLOCK_DETECTED))
+    matches!(sqlstate(error).as_deref(), Some(SERIALIZATION_FAILURE | DEADLOCK_DETECTED))
 }
 
 /// When the store last gave up waiting for a statement. The server may still be running that statement.

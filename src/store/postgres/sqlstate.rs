@@ -4,7 +4,7 @@
 
 use sqlx::Error;
 
-use crate::store::sql::code;
+use crate::store::sql::sqlstate;
 
 pub(super) const FEATURE_NOT_SUPPORTED: &str = "0A000";
 pub(super) const STRING_DATA_RIGHT_TRUNCATION: &str = "22001";
@@ -42,6 +42,6 @@ pub(super) mod class {
 }
 
 /// Returns whether the server has reported the error with this SQLSTATE.
-pub(super) fn has_code(error: &Error, sqlstate: &str) -> bool {
-    code(error).as_deref() == Some(sqlstate)
+pub(super) fn has_code(error: &Error, expected: &str) -> bool {
+    sqlstate(error).as_deref() == Some(expected)
 }

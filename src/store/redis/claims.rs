@@ -99,7 +99,12 @@ mod tests {
 
         claims.note_ifeq_rejected();
         for _ in 0..2 {
-            let tries = (0..PROBE_INTERVAL).filter(|_| claims.next_completion() == CompleteWith::Ifeq).count();
+            let mut tries = 0;
+            for _ in 0..PROBE_INTERVAL {
+                if claims.next_completion() == CompleteWith::Ifeq {
+                    tries += 1;
+                }
+            }
             assert_eq!(tries, 1);
         }
 

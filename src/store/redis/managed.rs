@@ -240,7 +240,7 @@ impl ManagedRedis {
                 let mut state = self.lock_state();
                 // Once a second runtime calls, start afresh on the store thread. The old link is driven by the first
                 // runtime, which may be blocked.
-                if !state.is_on_store_thread && self.connector.home.enter() {
+                if !state.is_on_store_thread && self.connector.home.note_caller() {
                     *state = LinkState { is_on_store_thread: true, ..LinkState::default() };
                 }
                 if let Some(link) = &state.current

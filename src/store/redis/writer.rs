@@ -26,7 +26,7 @@ use crate::{
     response::StoredResponse,
     store::{
         Claim, Claimed, Fenced, RecordId, StoreError, Token,
-        batch::{Backend, Batching, Call, Write, WriteResult, Written},
+        batch::{Backend, Batching, Call, SendMode, Write, WriteResult, Written},
         diagnosed,
         error::Retry,
         home::Home,
@@ -85,12 +85,7 @@ impl<C: RedisConnection> Backend for Writer<C> {
         Ok(self.connection.clone())
     }
 
-    async fn send(
-        &self,
-        connection: &mut C,
-        calls: &[Call],
-        _is_fallback: bool,
-    ) -> Result<Vec<WriteResult>, StoreError> {
+    async fn send(&self, connection: &mut C, calls: &[Call], _mode: SendMode) -> Result<Vec<WriteResult>, StoreError> {
         let replies = match calls {
             [] => return Ok(Vec::new()),
             [call] if self.wait.is_none() => self.send_one(connection, call).await?,
@@ -131,11 +126,11 @@ impl<C: RedisConnection> Writer<C> {
         match &call.write {
             Write::Claim(claim) if self.claims_with_set(call, claim) => claim_with_set(&key, claim),
             Write::Claim(claim) => scripts::claim(&key, claim, sent_as),
-            Write::Renew(token, lease, steps) => {
+            Write::Renew { token, lease, steps } => {
                 self.claim_cache.remove(*token);
                 scripts::renew(&key, *token, *lease, steps.as_ref(), sent_as)
             }
-            Write::Complete(token, response, retention) => {
+            Write::Complete { token, response, retention } => {
                 self.completion_command(&key, *token, response, *retention, sent_as)
             }
             Write::Release(token) => {
@@ -287,8 +282,8 @@ impl<C: RedisConnection> Writer<C> {
 
         match &call.write {
             Write::Claim(claim) => self.claim_result(call, claim, reply, replicas).map(Written::Claimed),
-            Write::Renew(..) => self.fenced_result(&reply, replicas).map(Written::Fenced),
-            Write::Complete(..) => self.completion_result(&reply, replicas).map(Written::Fenced),
+            Write::Renew { .. } => self.fenced_result(&reply, replicas).map(Written::Fenced),
+            Write::Complete { .. } => self.completion_result(&reply, replicas).map(Written::Fenced),
             // A release needs no replicas. If one misses it, the key is only blocked for the rest of its lease.
             Write::Release(_) => scripts::parse_fenced(&reply).map(Written::Fenced),
         }
@@ -298,18 +293,18 @@ impl<C: RedisConnection> Writer<C> {
     fn write_error(&self, call: &Call, error: RedisError) -> StoreError {
         // The server did nothing, because a restart, a flush or a failover has emptied its script cache.
         if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript) {
-            return store_error(error).with(Retry::Resend);
+            return store_error(error).with_retry(Retry::Resend);
         }
 
         match &call.write {
             // A server that is out of memory rejects `SET` even if the record exists. The script can still return it.
             Write::Claim(claim) if self.claims_with_set(call, claim) && error.code() == Some("OOM") => needs_script(),
             // The server or a proxy does not support `IFEQ`, or the server is out of memory.
-            Write::Complete(..) => {
+            Write::Complete { .. } => {
                 if error.code() == Some("ERR") {
                     self.claim_cache.note_ifeq_rejected();
                 }
-                store_error(error).with(Retry::Resend)
+                store_error(error).with_retry(Retry::Resend)
             }
             _ => store_error(error),
         }
@@ -417,11 +412,11 @@ fn parse_wait_reply(reply: RedisResult<Value>) -> Result<u32, StoreError> {
 
 /// Returns the error that makes the batcher resend a call, which then uses the general script for its write.
 fn needs_script() -> StoreError {
-    StoreError::unavailable("the write needs a script").with(Retry::Resend)
+    StoreError::unavailable("the write needs a script").with_retry(Retry::Resend)
 }
 
 /// Converts the error of a connection. A call whose connection broke is sent once more.
 fn connection_error(error: RedisError) -> StoreError {
     let retry = if error.is_connection_dropped() { Retry::Resend } else { Retry::Never };
-    StoreError::unavailable(error).with(retry)
+    StoreError::unavailable(error).with_retry(retry)
 }

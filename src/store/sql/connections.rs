@@ -278,7 +278,7 @@ impl<DB: Database> Connections<DB> {
     /// Returns the generation to acquire from, and first replaces it if it is outdated.
     fn current_generation(&self) -> Arc<Generation<DB>> {
         let mut current = self.generation.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_moved = self.home.enter();
+        let has_moved = self.home.note_caller();
 
         if let Some(generation) = &*current
             && generation.is_current()

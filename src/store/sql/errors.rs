@@ -118,7 +118,7 @@ pub(super) fn is_transient(error: &Error) -> bool {
         return true;
     }
 
-    if let Some(sqlstate) = code(error) {
+    if let Some(sqlstate) = sqlstate(error) {
         return TRANSIENT_SQLSTATES.contains(&sqlstate.as_str())
             || has_sqlstate_class(error, TRANSIENT_SQLSTATE_CLASSES);
     }
@@ -171,7 +171,7 @@ fn is_fatal(error: &Error) -> bool {
 pub(crate) fn is_forbidden(error: &Error) -> bool {
     const INSUFFICIENT_PRIVILEGE: &str = "42501";
 
-    code(error).is_some_and(|sqlstate| sqlstate == INSUFFICIENT_PRIVILEGE)
+    sqlstate(error).is_some_and(|sqlstate| sqlstate == INSUFFICIENT_PRIVILEGE)
 }
 
 /// Returns advice if a connection has failed because sqlx has no TLS library.
@@ -181,7 +181,7 @@ pub(crate) fn missing_tls(error: &Error) -> Option<&'static str> {
 }
 
 /// Returns the SQLSTATE of an error.
-pub(crate) fn code(error: &Error) -> Option<String> {
+pub(crate) fn sqlstate(error: &Error) -> Option<String> {
     let code = error.as_database_error()?.code()?;
     if code.len() != SQLSTATE_LENGTH || !code.is_ascii() {
         return None;
@@ -191,7 +191,7 @@ pub(crate) fn code(error: &Error) -> Option<String> {
 
 /// Returns whether the SQLSTATE of an error belongs to one of `classes`.
 pub(super) fn has_sqlstate_class(error: &Error, classes: &[&str]) -> bool {
-    let Some(sqlstate) = code(error) else { return false };
+    let Some(sqlstate) = sqlstate(error) else { return false };
     classes.iter().any(|class| sqlstate.starts_with(class))
 }
 

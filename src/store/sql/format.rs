@@ -21,7 +21,7 @@ pub(super) const RECEIPTS_MISSING: &str = "the receipts table is missing. Restor
 
 /// Explains why a table is rejected. A table with a `format` comes from a newer version of this crate. A table without
 /// one belongs to another application, and `evidence` says how the store knows that.
-pub(crate) fn refused(table: &str, format: Option<i64>, evidence: &str) -> String {
+pub(crate) fn explain_rejected_table(table: &str, format: Option<i64>, evidence: &str) -> String {
     match format {
         Some(newer) => format!(
             "the table {table} has format {newer}, but this version of tower-idempotency supports only \
@@ -39,7 +39,7 @@ pub(crate) fn refused(table: &str, format: Option<i64>, evidence: &str) -> Strin
 ///
 /// `store` is the name of the store's type, and `table` is the name of its records table. If the error in `source`
 /// names the receipts table, the advice is about that table instead.
-pub(crate) fn missing(store: &str, table: &str, source: Option<Error>) -> Explained {
+pub(crate) fn explain_missing_table(store: &str, table: &str, source: Option<Error>) -> Explained {
     let receipts_table = format!("{}_receipts", bare_name(table));
     let is_about_receipts = source.as_ref().is_some_and(|error| error.to_string().contains(&receipts_table));
     if is_about_receipts {

@@ -21,7 +21,7 @@ pub(crate) enum Flaw {
     /// The receipts table has no unique key, so a commit could take effect twice.
     ReceiptsWithoutKey,
     /// The foreign key or trigger that deletes a record's receipts is missing, or stayed with a table that was renamed.
-    Untied,
+    ReceiptsUnlinked,
     /// The receipts table accepts nulls, or ignores a conflict, so a superseded run could still commit.
     #[cfg(feature = "sqlite")]
     Unfenced,
@@ -35,7 +35,9 @@ impl Flaw {
             #[cfg(feature = "postgres")]
             Self::NoDefaults => format!("the table {table} has no default for created_at or updated_at"),
             Self::ReceiptsWithoutKey => format!("the receipts table of {table} has no unique key"),
-            Self::Untied => format!("no working foreign key or trigger links the receipts of {table} to its records"),
+            Self::ReceiptsUnlinked => {
+                format!("no working foreign key or trigger links the receipts of {table} to its records")
+            }
             #[cfg(feature = "sqlite")]
             Self::Unfenced => {
                 format!("the receipts table of {table} has no constraint that rejects a late or duplicate receipt")
@@ -96,7 +98,7 @@ pub(crate) mod pauses {
     }
 
     /// Warns that a migration has given up an optional change. `change` completes the words "could not".
-    pub(crate) fn skipped(table: &str, change: &str) {
+    pub(crate) fn warn_skipped(table: &str, change: &str) {
         tracing::warn!(
             target: "tower_idempotency",
             event = crate::observe::code::STORE_CONFIGURATION,

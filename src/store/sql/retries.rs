@@ -9,7 +9,7 @@ use sqlx::Error;
 
 #[cfg(feature = "mysql")]
 use super::errors::mysql_number;
-use super::errors::{code, has_sqlstate_class};
+use super::errors::{has_sqlstate_class, sqlstate};
 
 /// The maximum number of tries after serialization failures, deadlocks, or concurrent inserts and deletes of a row.
 pub(crate) const MAX_TRIES: u32 = 5;
@@ -79,7 +79,7 @@ pub(crate) fn is_broken(error: &Error) -> bool {
         return SESSION_ENDED_ON_MYSQL.contains(&number);
     }
 
-    match code(error) {
+    match sqlstate(error) {
         Some(sqlstate) => {
             sqlstate.starts_with(CONNECTION_EXCEPTION) || SESSION_ENDED_ON_POSTGRES.contains(&sqlstate.as_str())
         }
@@ -110,5 +110,5 @@ pub(crate) fn is_read_only(error: &Error) -> bool {
         return READ_ONLY_ON_MYSQL.contains(&number);
     }
 
-    code(error).is_some_and(|sqlstate| sqlstate == READ_ONLY_TRANSACTION)
+    sqlstate(error).is_some_and(|sqlstate| sqlstate == READ_ONLY_TRANSACTION)
 }

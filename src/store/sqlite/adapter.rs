@@ -22,7 +22,7 @@ use crate::{
 impl Store for SqliteStore {
     /// Takes one commit, which is shared by all writes that arrive together.
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-        self.writes.claim(id, claim).await.map_err(|error| failed_claim(error, is_about_values))
+        self.batcher.claim(id, claim).await.map_err(|error| failed_claim(error, is_about_values))
     }
 
     async fn renew(
@@ -32,7 +32,7 @@ impl Store for SqliteStore {
         lease: Lease,
         steps: Option<&StoredResponse>,
     ) -> Result<Fenced, StoreError> {
-        self.writes.fenced(id, Write::Renew(token, lease, steps.cloned())).await
+        self.batcher.send_fenced(id, Write::Renew { token, lease, steps: steps.cloned() }).await
     }
 
     async fn complete(
@@ -42,11 +42,11 @@ impl Store for SqliteStore {
         response: &StoredResponse,
         retention: Duration,
     ) -> Result<Fenced, StoreError> {
-        self.writes.fenced(id, Write::Complete(token, response.clone(), retention)).await
+        self.batcher.send_fenced(id, Write::Complete { token, response: response.clone(), retention }).await
     }
 
     async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-        self.writes.fenced(id, Write::Release(token)).await
+        self.batcher.send_fenced(id, Write::Release(token)).await
     }
 
     async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {

@@ -23,10 +23,10 @@ use crate::{
     response::StoredResponse,
     store::{
         Claim, Claimed, Fenced, Lease, StoreError, Token,
-        batch::{Backend, Batching, Call, Kind, Write, WriteResult, Written},
+        batch::{Backend, Batching, Call, Kind, SendMode, Write, WriteResult, Written},
         home::Home,
         lifetime::purge_after,
-        sql::rows::{self, COMPLETED, Columns, identity, is_late, record_column},
+        sql::rows::{self, COMPLETED, Columns, is_late, record_column, stored_id},
     },
 };
 
@@ -45,23 +45,23 @@ impl Backend for Table {
 
     async fn connect(&self) -> Result<PoolConnection<Sqlite>, StoreError> {
         self.check_once().await?;
-        self.writer().await.map_err(|error| self.failed(error))
+        self.writer().await.map_err(|error| self.to_store_error(error))
     }
 
     async fn send(
         &self,
         writer: &mut PoolConnection<Sqlite>,
         calls: &[Call],
-        is_fallback: bool,
+        mode: SendMode,
     ) -> Result<Vec<WriteResult>, StoreError> {
         // A fallback resends part of a failed batch while all other calls wait, so it skips the slow truncation.
-        if !is_fallback {
+        if mode == SendMode::Batch {
             self.wal.truncate_if_large(writer).await;
         }
 
         let statements = self.statements.batch(calls.iter().map(|call| call.write.kind()));
         let query = Parameters::of(calls).bind(query(statements));
-        let rows = self.transact(writer, query).await.map_err(|error| self.failed(error))?;
+        let rows = self.transact(writer, query).await.map_err(|error| self.to_store_error(error))?;
         Ok(results(calls, &rows))
     }
 
@@ -115,16 +115,16 @@ impl Parameters {
     }
 
     fn add(&mut self, call: &Call) {
-        let (scope, key) = identity(&call.id);
+        let (scope, key) = stored_id(&call.id);
         self.all_calls.push(read_values(&scope, key, call.write.kind()));
 
         match &call.write {
             Write::Claim(claim) => self.claims.push(claim_values(&scope, key, claim)),
-            Write::Renew(token, lease, steps) => {
+            Write::Renew { token, lease, steps } => {
                 let steps = steps.as_ref().map(|steps| self.append_body(steps));
                 self.renewals.push(renewal_values(&scope, key, *token, *lease, steps));
             }
-            Write::Complete(token, response, retention) => {
+            Write::Complete { token, response, retention } => {
                 let body = self.append_body(response);
                 self.completions.push(completion_values(&scope, key, *token, response.status(), body, *retention));
             }
@@ -235,7 +235,7 @@ pub(super) fn claim_values(scope: &str, key: &str, claim: &Claim) -> Value {
         token_hex(claim.token),                     // 2
         hex(claim.fingerprint.as_bytes()),          // 3
         millis(claim.lease.term),                   // 4: for `lease_until`
-        millis(claim.lease.life()),                 // 5: for `expires_at`
+        millis(claim.lease.total_lifetime()),       // 5: for `expires_at`
         millis(purge_after(claim.lease.unsettled)), // 6: for `purge_at`
         claim.replaces.map(token_hex),              // 7: null unless this is a takeover
     ])
@@ -269,7 +269,7 @@ fn renewal_values(scope: &str, key: &str, token: Token, lease: Lease, steps: Opt
         key,                                  // 1
         token_hex(token),                     // 2
         millis(lease.term),                   // 3: for `lease_until`
-        millis(lease.life()),                 // 4: for `expires_at`
+        millis(lease.total_lifetime()),       // 4: for `expires_at`
         millis(purge_after(lease.unsettled)), // 5: for `purge_at`
         steps.map(|steps| steps.start),       // 6
         steps.map(|steps| steps.length),      // 7
@@ -382,7 +382,7 @@ impl<'a> BatchRows<'a> {
             // A claim has inserted the missing record. The caller of any other write has lost its record.
             return Ok(match write {
                 Write::Claim(_) => Written::Claimed(Claimed::Acquired { attempt: 1 }),
-                Write::Renew(..) | Write::Complete(..) | Write::Release(_) => Written::Fenced(Fenced::Lost),
+                Write::Renew { .. } | Write::Complete { .. } | Write::Release(_) => Written::Fenced(Fenced::Lost),
             });
         };
         let row_id = existing.number(existing_column::ROW_ID)?;
@@ -396,12 +396,12 @@ impl<'a> BatchRows<'a> {
                 let record = rows::record(existing, existing_column::RECORD)?;
                 Ok(Written::Claimed(Claimed::Existing(record)))
             }
-            (Write::Renew(..) | Write::Complete(..) | Write::Release(_), Some(_)) => {
+            (Write::Renew { .. } | Write::Complete { .. } | Write::Release(_), Some(_)) => {
                 Ok(Written::Fenced(Fenced::Applied))
             }
             // A completion is repeated if its reply was lost, and then finds that it has already been applied.
-            (Write::Complete(token, ..), None) => is_completed_by(existing, *token).map(Written::fenced),
-            (Write::Renew(..) | Write::Release(_), None) => Ok(Written::Fenced(Fenced::Lost)),
+            (Write::Complete { token, .. }, None) => is_completed_by(existing, *token).map(Written::fenced),
+            (Write::Renew { .. } | Write::Release(_), None) => Ok(Written::Fenced(Fenced::Lost)),
         }
     }
 }

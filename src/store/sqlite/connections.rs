@@ -115,13 +115,13 @@ impl Table {
         let table = Arc::clone(self);
         self.home.run(async move {
             table.check_once().await?;
-            let mut reader = table.pools().readers.acquire().await.map_err(|error| table.failed(error))?;
+            let mut reader = table.pools().readers.acquire().await.map_err(|error| table.to_store_error(error))?;
 
             let rows = query.fetch_all(&mut *reader).await;
             if rows.as_ref().is_err_and(may_have_broken_connection) {
                 reader.close_on_drop();
             }
-            rows.map_err(|error| table.failed(error))
+            rows.map_err(|error| table.to_store_error(error))
         })
     }
 
@@ -201,7 +201,7 @@ impl Table {
 
     /// Tells the store's home about the caller's runtime, and returns the pools that the store uses from then on.
     fn pools(&self) -> &Pools {
-        let has_moved = self.home.enter();
+        let has_moved = self.home.note_caller();
         if has_moved { &self.connections.after_move } else { &self.connections.before_move }
     }
 }

@@ -1,7 +1,7 @@
 //! Interprets SQLite's result codes, and converts its errors into store errors.
 //!
-//! The errors of the store's own statements go through [`Table::failed`]. That function decides whether a batch is
-//! split to find the call at fault, and adds advice where an operator has to act.
+//! The errors of the store's own statements go through [`Table::to_store_error`]. That function decides whether a batch
+//! is split to find the call at fault, and adds advice where an operator has to act.
 
 use std::{fmt::Display, path::Path};
 
@@ -11,7 +11,7 @@ use super::table::Table;
 use crate::store::{
     StoreError, diagnosed,
     error::Retry,
-    sql::{Explained, missing, sqlite_code, sqlite_primary_code},
+    sql::{Explained, explain_missing_table, sqlite_code, sqlite_primary_code},
 };
 
 // The primary result codes, as <https://www.sqlite.org/rescode.html> names them without `SQLITE_`.
@@ -37,14 +37,14 @@ const URL_ADVICE: &str = "the database cannot be opened; its path looks like a U
 
 impl Table {
     /// Converts a database error into a store error.
-    pub(super) fn failed(&self, error: Error) -> StoreError {
+    pub(super) fn to_store_error(&self, error: Error) -> StoreError {
         match sqlite_primary_code(&error) {
             Some(ERROR) if message_starts_with(&error, "no such table") => {
-                StoreError::unavailable(missing("SqliteStore", &self.quoted_name(), Some(error)))
+                StoreError::unavailable(explain_missing_table("SqliteStore", &self.quoted_name(), Some(error)))
             }
             // Any other error of a statement comes from a trigger, which may fail for only one call of a batch.
-            Some(ERROR) => StoreError::unavailable(error).with(Retry::SplitBatch),
-            Some(TOOBIG | CONSTRAINT | MISMATCH) => StoreError::rejected(error).with(Retry::SplitBatch),
+            Some(ERROR) => StoreError::unavailable(error).with_retry(Retry::SplitBatch),
+            Some(TOOBIG | CONSTRAINT | MISMATCH) => StoreError::rejected(error).with_retry(Retry::SplitBatch),
             Some(CANTOPEN) if self.printable_path().is_none() => {
                 StoreError::unavailable(Explained { advice: URL_ADVICE.to_owned(), source: Some(error) })
             }

@@ -29,7 +29,8 @@ impl Table {
         while total < limit {
             let max_records = MAX_RECORDS_PER_TRANSACTION.min(limit - total);
             let table = Arc::clone(self);
-            let remove = async move { table.remove_expired(max_records).await.map_err(|error| table.failed(error)) };
+            let remove =
+                async move { table.remove_expired(max_records).await.map_err(|error| table.to_store_error(error)) };
 
             let removed = self.home.run(remove).await?;
             if removed == 0 {
@@ -40,7 +41,7 @@ impl Table {
 
         if total > 0 {
             let table = Arc::clone(self);
-            let shrink = async move { table.shrink().await.map_err(|error| table.failed(error)) };
+            let shrink = async move { table.shrink().await.map_err(|error| table.to_store_error(error)) };
             self.home.run(shrink).await?;
         }
         Ok(total)

@@ -16,7 +16,7 @@ use crate::store::{
     Filter, Record, RecordId, StoreError,
     sql::{
         listing::{Listing, Window},
-        rows::{self, Position, identity},
+        rows::{self, Position, stored_id},
     },
 };
 
@@ -32,7 +32,7 @@ const LOOKUP_RECORD_COLUMN: usize = 2;
 
 impl Table {
     pub(super) async fn lookup(self: &Arc<Self>, id: &RecordId) -> Result<Option<Record>, StoreError> {
-        let (scope, key) = identity(id);
+        let (scope, key) = stored_id(id);
         let query = query(&self.statements.lookup)
             .bind(&*scope) // $1
             .bind(key); // $2
@@ -65,7 +65,7 @@ impl Listing for Arc<Table> {
         let query = query(&self.statements.list)
             .bind(position.scope) // $1
             .bind(position.key) // $2
-            .bind(position.last) // $3
+            .bind(position.last_scope) // $3
             .bind(limit); // $4
         self.read(query).await
     }

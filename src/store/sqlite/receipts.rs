@@ -19,9 +19,9 @@ use crate::{
     store::{
         ReceiptStatement, RecordId, SqlSettings, StoreError, Token, diagnosed,
         sql::{
-            receipts::{Found, ReceiptTable, Wanted},
+            receipts::{Found, NameHashRange, ReceiptTable, Wanted},
             repair::Flaw,
-            rows::{Columns, identity},
+            rows::{Columns, stored_id},
         },
     },
 };
@@ -69,7 +69,7 @@ end;
              and t.token = unhex(m.p ->> 2) and t.status = 'STARTED' and t.expires_at > {NOW}"
         );
 
-        let (scope, key) = identity(id);
+        let (scope, key) = stored_id(id);
         let parameter = json!([
             scope,                     // 0
             key,                       // 1
@@ -107,7 +107,7 @@ impl ReceiptTable for Arc<Table> {
 
         let has_trigger = row.number(0)? == Some(1);
         if !has_trigger {
-            return Err(StoreError::unavailable(diagnosed(Flaw::Untied.advice(&self.quoted_name()))));
+            return Err(StoreError::unavailable(diagnosed(Flaw::ReceiptsUnlinked.advice(&self.quoted_name()))));
         }
         Ok(true)
     }
@@ -130,8 +130,8 @@ impl ReceiptTable for Arc<Table> {
 
 /// Returns the values of one read, which the statement in `read_receipts` knows as `m.value`.
 fn read_values(wanted: &Wanted) -> Value {
-    let (scope, key) = identity(&wanted.id);
-    let [first_name, last_name] = &wanted.names;
+    let (scope, key) = stored_id(&wanted.id);
+    let NameHashRange { first: first_name, last: last_name } = &wanted.name_hashes;
     json!([
         scope,           // 0
         key,             // 1

@@ -50,7 +50,7 @@ impl Table {
             return Ok(Some(Flaw::Unfenced));
         }
         if !has_delete_trigger(connection, &self.name, &receipts).await? {
-            return Ok(Some(Flaw::Untied));
+            return Ok(Some(Flaw::ReceiptsUnlinked));
         }
         Ok(None)
     }
@@ -67,7 +67,7 @@ impl Table {
         }
 
         let mut statements = String::new();
-        if must_create_receipts || flaw == Some(Flaw::Untied) {
+        if must_create_receipts || flaw == Some(Flaw::ReceiptsUnlinked) {
             // A renamed table may still have a trigger with this name, which would keep the DDL from creating one.
             statements += &format!("drop trigger if exists main.\"{table}_removed\"; {}", self.receipts_ddl());
         }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     response::StoredResponse,
-    store::{Claim, Fenced, RecordId, StoreError, Token, lifetime::purge_after, sql::rows::identity},
+    store::{Claim, Fenced, RecordId, StoreError, Token, lifetime::purge_after, sql::rows::stored_id},
 };
 
 /// Gives a record a new token. Returns a row if the record has the new token, also from an earlier call.
@@ -32,7 +32,7 @@ commit;";
 impl Table {
     /// Replaces the token in `claim.replaces` by the claim's own token, and restarts the lease.
     pub(super) async fn replace_token(self: &Arc<Self>, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-        let (scope, key) = identity(id);
+        let (scope, key) = stored_id(id);
         let claim = claim_values(&scope, key, claim).to_string();
         self.write_unbatched(query(&self.statements.replace_token).bind(claim)).await
     }
@@ -141,7 +141,7 @@ impl Table {
     /// Fills a template, and binds its first three parameters, which identify a record and its owner.
     fn fenced_query(&self, template: &str, id: &RecordId, token: Token) -> Query {
         let template = template.replace("{owned}", OWNED).replace("{receipts}", &self.quoted_receipts_name());
-        let (scope, key) = identity(id);
+        let (scope, key) = stored_id(id);
 
         query(&fill(&template, &self.quoted_name()))
             .bind(&*scope) // $1
@@ -157,8 +157,8 @@ impl Table {
         // connection.
         let task = self.home.spawn(async move {
             table.check_once().await?;
-            let mut writer = table.writer_between_batches().await.map_err(|error| table.failed(error))?;
-            let rows = table.transact(&mut writer, statements).await.map_err(|error| table.failed(error))?;
+            let mut writer = table.writer_between_batches().await.map_err(|error| table.to_store_error(error))?;
+            let rows = table.transact(&mut writer, statements).await.map_err(|error| table.to_store_error(error))?;
             Ok(if rows.is_empty() { Fenced::Lost } else { Fenced::Applied })
         });
         task.await.map_err(StoreError::unavailable)?

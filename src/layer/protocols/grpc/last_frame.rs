@@ -32,7 +32,7 @@ impl Trailers {
 
     /// Returns the trailers of a response whose whole body is buffered.
     pub(crate) fn of_whole(headers: &HeaderMap, body: &[u8], sent: Option<Box<HeaderMap>>) -> Self {
-        let Some(mut last_frame) = LastFrame::expect(headers) else {
+        let Some(mut last_frame) = LastFrame::for_response(headers) else {
             return Self { sent, in_body: None };
         };
         last_frame.push(body);
@@ -40,7 +40,7 @@ impl Trailers {
     }
 
     /// Returns the trailers by which the response is classified. Those in the body take precedence.
-    pub(crate) fn as_deref(&self) -> Option<&HeaderMap> {
+    pub(crate) fn effective(&self) -> Option<&HeaderMap> {
         self.in_body.as_deref().or(self.sent.as_deref())
     }
 }
@@ -58,7 +58,7 @@ pub(crate) struct LastFrame {
 
 impl LastFrame {
     /// Creates a parser for the response with these headers, or returns `None` if its format has no such last frame.
-    pub(crate) fn expect(headers: &HeaderMap) -> Option<Self> {
+    pub(crate) fn for_response(headers: &HeaderMap) -> Option<Self> {
         let base64 = match Wire::of(headers) {
             Wire::Grpc | Wire::ConnectUnary => return None,
             Wire::Web | Wire::WebJson | Wire::ConnectStream | Wire::ConnectStreamJson => None,

@@ -87,7 +87,7 @@ impl PendingClaim {
     pub(super) fn leave_queue(&self, waiter: &mut Waiter, start: &Start) {
         match start {
             Start::Reply(Reply::Stored(response)) => waiter.leave_with_response(response),
-            Start::Reply(Reply::Refused(rejection, _)) if self.is_due_to_record(rejection) => {
+            Start::Reply(Reply::Rejected(rejection, _)) if self.is_due_to_record(rejection) => {
                 waiter.leave_with_rejection();
             }
             _ => waiter.leave(),
@@ -119,7 +119,7 @@ impl PendingClaim {
         let deadline = Instant::now() + coordinator.policy.wait.unwrap_or_default();
         loop {
             let record = coordinator.current_record(&self.id).await?;
-            let Some(other) = record.filter(|record| !self.claim.repeats(record)) else {
+            let Some(other) = record.filter(|record| !self.claim.is_same_work(record)) else {
                 return Ok(OtherWork { was_in_flight, ..OtherWork::default() });
             };
 

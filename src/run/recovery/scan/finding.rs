@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{
+    duties::Registration,
     lanes::{Lane, Lanes},
-    process::Registration,
     queue::Ticket,
     walk::{Listing, Pass},
 };

@@ -20,7 +20,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::engines::Engines;
+use super::targets::ScanTargets;
 use crate::{
     run::recovery::{JobOutcome, RecoveryJob},
     store::Token,
@@ -120,9 +120,9 @@ impl Queue {
     }
 
     /// Starts the jobs as they become due. This never returns.
-    pub(super) async fn run(self: &Arc<Self>, engines: &Engines) {
+    pub(super) async fn run(self: &Arc<Self>, targets: &ScanTargets) {
         loop {
-            let entry = self.wait_for_next(engines).await;
+            let entry = self.wait_for_next(targets).await;
             tokio::spawn(Arc::clone(self).run_job(entry));
 
             let gap_millis = self.gap_millis.load(Relaxed);
@@ -133,9 +133,9 @@ impl Queue {
     }
 
     /// Waits until a job is due and has a slot. That job counts as running from then on.
-    async fn wait_for_next(&self, engines: &Engines) -> Entry {
+    async fn wait_for_next(&self, targets: &ScanTargets) -> Entry {
         loop {
-            let function_count = engines.function_count();
+            let function_count = targets.function_count();
             let next_due_at = {
                 let mut jobs = self.lock();
                 if let Some(entry) = jobs.start_next(function_count) {

@@ -27,8 +27,13 @@ const MODES: [ModeFacts; 7] = [
 ];
 const EFFECTS: [Effects; 6] =
     [Effects::None, Effects::Finished, Effects::StepInDoubt, Effects::Failed, Effects::CommitInDoubt, Effects::Misused];
-const RESTRICTIONS: [Restriction; 5] =
-    [Restriction::None, Restriction::Doubtful, Restriction::Errors, Restriction::Commits, Restriction::Everything];
+const RESTRICTIONS: [Restriction; 5] = [
+    Restriction::None,
+    Restriction::WarnOnly,
+    Restriction::BlocksErrors,
+    Restriction::BlocksCommits,
+    Restriction::BlocksAll,
+];
 const HISTORIES: [StepHistory; 5] = [
     StepHistory::Empty,
     StepHistory::IntentOnly,
@@ -110,7 +115,7 @@ fn a_response_is_stored_or_asks_for_a_retry() {
                 assert!(facts.effects < Effects::CommitInDoubt);
             }
             FinalWrite::Abandon => {
-                assert!(facts.effects > Effects::Finished || facts.restriction >= Restriction::Errors);
+                assert!(facts.effects > Effects::Finished || facts.restriction >= Restriction::BlocksErrors);
                 assert_eq!(client_response == ClientResponse::Original, is_retried(kind));
             }
             FinalWrite::Release => panic!("{kind:?} with {facts:?} releases the key"),
@@ -123,10 +128,10 @@ fn over_an_unresolved_step_no_error_is_final_and_no_write_commits() {
     for (kind, facts) in plain_cases().filter(|(_, facts)| facts.effects <= Effects::Finished) {
         let weakest_blocking = match kind {
             ResponseKind::NonRetryableError | ResponseKind::RetryableError | ResponseKind::NoResponse => {
-                Restriction::Errors
+                Restriction::BlocksErrors
             }
-            ResponseKind::Success if facts.has_pending_writes => Restriction::Commits,
-            ResponseKind::Success | ResponseKind::ExplicitError => Restriction::Everything,
+            ResponseKind::Success if facts.has_pending_writes => Restriction::BlocksCommits,
+            ResponseKind::Success | ResponseKind::ExplicitError => Restriction::BlocksAll,
         };
         let final_write = choose_conclusion(complete(kind), facts).final_write;
         assert_eq!(matches!(final_write, FinalWrite::Abandon), facts.restriction >= weakest_blocking);
@@ -168,7 +173,7 @@ fn resumable_work_frees_its_key_unless_something_may_have_taken_effect() {
 #[test]
 fn no_response_of_half_done_resumable_work_is_final_after_a_failure() {
     for (kind, facts) in resumable_cases().filter(|(_, facts)| facts.history.is_half_done()) {
-        if facts.restriction == Restriction::Everything || facts.effects >= Effects::Failed {
+        if facts.restriction == Restriction::BlocksAll || facts.effects >= Effects::Failed {
             let conclusion = choose_conclusion(complete(kind), facts);
             assert!(matches!(conclusion.final_write, FinalWrite::Abandon));
             assert_eq!(conclusion.client_response == ClientResponse::Original, is_retried(kind));
@@ -204,7 +209,7 @@ fn a_success_is_withheld_if_its_commit_has_failed_in_a_task() {
     let after_failed_commit = |has_late_call| RunFacts {
         mode: ModeFacts::Resumable { abandoning_blocks_key: false, has_late_call },
         effects: Effects::None,
-        restriction: Restriction::Everything,
+        restriction: Restriction::BlocksAll,
         history: StepHistory::Empty,
         has_pending_writes: false,
         may_have_unseen_steps: false,

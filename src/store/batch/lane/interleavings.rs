@@ -18,7 +18,7 @@ use crate::{
     key::{IdempotencyKey, Scope},
     store::{
         Claim, Claimed, Lease, Token,
-        batch::{Lanes, Write, Written},
+        batch::{Lanes, SendMode, Write, Written},
     },
 };
 
@@ -45,7 +45,7 @@ struct Echo {
     done: std::sync::Mutex<Vec<u32>>,
     /// The total weight of the statements in progress: 2 for a single call, and 3 for a batch of several.
     running: AtomicU32,
-    /// The same for the lane of takeovers.
+    /// The total weight of the statements in progress in the lane of takeovers.
     running_takeovers: AtomicU32,
     fails_to_connect: AtomicBool,
     /// Whether the record `k-0` is locked.
@@ -73,21 +73,23 @@ impl Backend for Echo {
         if self.fails_to_connect.load(SeqCst) { Err(StoreError::unavailable("no connection")) } else { Ok(()) }
     }
 
-    async fn send(&self, (): &mut (), calls: &[Call], is_fallback: bool) -> Result<Vec<WriteResult>, StoreError> {
+    async fn send(&self, (): &mut (), calls: &[Call], mode: SendMode) -> Result<Vec<WriteResult>, StoreError> {
         if self.is_locked.load(SeqCst) && calls.iter().any(|call| call.id.key().as_str() == "k-0") {
             yield_now().await;
-            return Err(StoreError::unavailable("the row is locked").with(Retry::RowLocked));
+            return Err(StoreError::unavailable("the row is locked").with_retry(Retry::RowLocked));
         }
         let is_takeover = |call: &&Call| matches!(&call.write, Write::Claim(claim) if claim.replaces.is_some());
         let takeovers = calls.iter().filter(is_takeover).count();
         assert!(takeovers == 0 || takeovers == calls.len(), "a new claim waits for a takeover");
         let running = if takeovers == 0 { &self.running } else { &self.running_takeovers };
-        let _under_way = (!is_fallback).then(|| {
+        let _under_way = if mode == SendMode::Batch {
             // An inline call may be in progress at the same time as a batch.
             let weight = if calls.len() > 1 { 3 } else { 2 };
             assert!(running.fetch_add(weight, SeqCst) + weight <= 5, "two batches of a lane are under way");
-            UnderWay(running, weight)
-        });
+            Some(UnderWay(running, weight))
+        } else {
+            None
+        };
         let is_ordered = calls.is_sorted_by(|one, next| one.id.key() < next.id.key());
         assert!(is_ordered, "a batch is ordered, and holds one call a record");
         yield_now().await;

@@ -8,6 +8,7 @@ use std::{
 use uuid::Uuid;
 
 use super::*;
+use crate::store::batch::SendMode;
 use crate::{
     fingerprint::Fingerprint,
     key::{IdempotencyKey, Scope},
@@ -34,7 +35,7 @@ impl Backend for Silent {
         Ok(())
     }
 
-    async fn send(&self, (): &mut (), _: &[Call], _: bool) -> Result<Vec<WriteResult>, StoreError> {
+    async fn send(&self, (): &mut (), _: &[Call], _: SendMode) -> Result<Vec<WriteResult>, StoreError> {
         unreachable!("no runner is started")
     }
 }
@@ -96,7 +97,7 @@ fn calls_beyond_the_limit_wait_outside_of_the_queue() {
     // As during a slow batch.
     lane.state().batched.has_dispatcher = true;
     let call = |number| lane.call(Call::new(&numbered(number), Write::Release(Token::random()))).boxed();
-    let mut calls = Vec::from_iter((0..=MAX_QUEUED).map(call));
+    let mut calls: Vec<_> = (0..=MAX_QUEUED).map(call).collect();
     assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
     assert_eq!(lane.state().batched.waiting.len(), MAX_QUEUED);
 }
@@ -104,7 +105,9 @@ fn calls_beyond_the_limit_wait_outside_of_the_queue() {
 #[test]
 fn the_names_of_locked_records_do_not_pile_up() {
     let lane = lane(Batching::ByKind);
-    (0..=MAX_QUEUED).for_each(|number| lane.mark_locked(&numbered(number)));
+    for number in 0..=MAX_QUEUED {
+        lane.mark_locked(&numbered(number));
+    }
     assert_eq!(lane.state().locked, HashSet::from([numbered(MAX_QUEUED)]));
 }
 
@@ -123,7 +126,7 @@ impl Backend for Down {
         Err(StoreError::unavailable("down"))
     }
 
-    async fn send(&self, (): &mut (), _: &[Call], _: bool) -> Result<Vec<WriteResult>, StoreError> {
+    async fn send(&self, (): &mut (), _: &[Call], _: SendMode) -> Result<Vec<WriteResult>, StoreError> {
         unreachable!("there is no connection")
     }
 }
@@ -163,7 +166,7 @@ impl Backend for Hanging {
         Ok(())
     }
 
-    async fn send(&self, (): &mut (), calls: &[Call], _: bool) -> Result<Vec<WriteResult>, StoreError> {
+    async fn send(&self, (): &mut (), calls: &[Call], _: SendMode) -> Result<Vec<WriteResult>, StoreError> {
         self.sent.lock().unwrap().extend(calls.iter().map(|call| call.id.key().as_str().to_owned()));
         Ok(calls.iter().map(|_| Ok(Written::fenced(true))).collect())
     }
@@ -198,7 +201,7 @@ fn a_call_adds_its_identity_and_its_response_to_a_batch() {
     let id = RecordId::new(Scope::new("shop"), IdempotencyKey::new("abc").unwrap());
     let response = StoredResponse::of(&http::Response::new(vec![0; 1000].into()));
     let length = response.as_encoded().len();
-    let complete = Write::Complete(Token::random(), response, Duration::ZERO);
+    let complete = Write::Complete { token: Token::random(), response, retention: Duration::ZERO };
     assert_eq!(Call::new(&id, complete).bytes(), length + 7);
     assert_eq!(Call::new(&id, Write::Release(Token::random())).bytes(), 7);
 }
@@ -224,7 +227,7 @@ impl Backend for Unsent {
         Ok(())
     }
 
-    async fn send(&self, (): &mut (), _: &[Call], _: bool) -> Result<Vec<WriteResult>, StoreError> {
+    async fn send(&self, (): &mut (), _: &[Call], _: SendMode) -> Result<Vec<WriteResult>, StoreError> {
         unreachable!("no dispatcher is started")
     }
 }
@@ -284,11 +287,11 @@ impl Backend for Locking {
     }
 
     /// The attempt in each result is the number of its call.
-    async fn send(&self, (): &mut (), calls: &[Call], _: bool) -> Result<Vec<WriteResult>, StoreError> {
+    async fn send(&self, (): &mut (), calls: &[Call], _: SendMode) -> Result<Vec<WriteResult>, StoreError> {
         let mut sent = self.sent.lock().unwrap();
         sent.push(calls.len());
         if sent.len() <= self.locked_for && calls.iter().any(|call| self.locked.contains(&call.id)) {
-            let error = StoreError::unavailable("the row is locked").with(Retry::RowLocked);
+            let error = StoreError::unavailable("the row is locked").with_retry(Retry::RowLocked);
             // PostgreSQL reports the lock of a single claim as that claim's result.
             return if calls.len() == 1 { Ok(vec![Err(error)]) } else { Err(error) };
         }
@@ -309,7 +312,7 @@ async fn send_beside_locks(locked: &[usize], locked_for: usize) -> SentBatch {
     let locked = locked.iter().copied().map(numbered).collect();
     let store = Locking { locked, locked_for, sent: Mutex::default() };
     let call = |number| Call::new(&numbered(number), Write::Release(Token::random()));
-    let calls = Vec::from_iter((0..MAX_BATCH_CALLS).map(call));
+    let calls: Vec<_> = (0..MAX_BATCH_CALLS).map(call).collect();
     let outcomes = send(&store, &mut (), &calls).await;
     assert_eq!(outcomes.len(), calls.len());
     let mut locked = Vec::new();
@@ -326,7 +329,7 @@ async fn send_beside_locks(locked: &[usize], locked_for: usize) -> SentBatch {
 
 #[tokio::test]
 async fn a_lock_that_has_gone_costs_a_full_batch_ten_statements() {
-    let all = Vec::from_iter(0..MAX_BATCH_CALLS);
+    let all: Vec<_> = (0..MAX_BATCH_CALLS).collect();
     let sent = send_beside_locks(&all, 1).await;
     assert!(sent.statements <= 10, "{} statements", sent.statements);
     assert_eq!(sent.locked, [0_usize; 0]);
@@ -344,7 +347,7 @@ async fn one_locked_row_costs_a_full_batch_at_most_24_statements() {
 #[tokio::test]
 async fn many_locked_rows_fail_only_their_own_calls_in_a_bounded_number_of_statements() {
     for step in 1..=16 {
-        let locked = Vec::from_iter((step - 1..MAX_BATCH_CALLS).step_by(step));
+        let locked: Vec<_> = (step - 1..MAX_BATCH_CALLS).step_by(step).collect();
         let sent = send_beside_locks(&locked, usize::MAX).await;
         let most = if step == 1 { MAX_BATCH_CALLS } else { MAX_BATCH_CALLS * 3 / 2 };
         assert!(sent.statements <= 1 + most, "{} statements if one call in {step} is locked", sent.statements);

@@ -45,7 +45,8 @@ struct Index {
 const RECORD_KEY: Index = Index { suffix: "key", columns: "scope, idempotency_key", flaw: Some(Flaw::NoKey) };
 
 /// The index of the records table that the foreign key of the receipts refers to.
-const TOKEN_KEY: Index = Index { suffix: "token", columns: "scope, idempotency_key, token", flaw: Some(Flaw::Untied) };
+const TOKEN_KEY: Index =
+    Index { suffix: "token", columns: "scope, idempotency_key, token", flaw: Some(Flaw::ReceiptsUnlinked) };
 
 /// The index of the receipts table that lets each receipt commit only once.
 const RECEIPT_KEY: Index = Index {
@@ -103,7 +104,7 @@ impl Table {
                  where conrelid = attrelid and confrelid = to_regclass({records}))"
         );
         if self.query_text(&find_unlinked).await?.is_some() {
-            return Err(Flaw::Untied.error(&self.name()));
+            return Err(Flaw::ReceiptsUnlinked.error(&self.name()));
         }
         Ok(())
     }
@@ -158,7 +159,7 @@ impl Table {
         }
         if receipts_table == ReceiptsTable::Missing {
             let sql = self.create_receipts_sql();
-            return Ok(Some(Change { flaw: Some(Flaw::Untied), sql, locking: Locking::Brief }));
+            return Ok(Some(Change { flaw: Some(Flaw::ReceiptsUnlinked), sql, locking: Locking::Brief }));
         }
         if let Some(change) = self.index_change(&self.receipts_name(), &RECEIPT_KEY).await? {
             return Ok(Some(change));
@@ -208,13 +209,13 @@ impl Table {
             "alter table {receipts} {drop_clauses}add foreign key ({columns}) references {records} ({columns}) \
              on update cascade on delete cascade not valid"
         );
-        Ok(Some(Change { flaw: Some(Flaw::Untied), sql, locking: Locking::Brief }))
+        Ok(Some(Change { flaw: Some(Flaw::ReceiptsUnlinked), sql, locking: Locking::Brief }))
     }
 
     /// Returns the next change that is needed to give a table this index. An interrupted build leaves an invalid index,
     /// which is dropped first.
     async fn index_change(&self, table: &str, index: &Index) -> Result<Option<Change>, StoreError> {
-        let Some(sql) = self.query_text(&index.change_query(table, &self.table)).await? else {
+        let Some(sql) = self.query_text(&index.change_query(table, &self.unqualified_name)).await? else {
             return Ok(None);
         };
 

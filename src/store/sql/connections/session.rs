@@ -77,7 +77,7 @@ impl<DB: Database> Session<DB> {
             Some(connection) => Ok(connection),
             None => {
                 let cause = io::Error::new(io::ErrorKind::NotConnected, "the connection has already failed");
-                Err(StoreError::unavailable(cause).with(Retry::Resend))
+                Err(StoreError::unavailable(cause).with_retry(Retry::Resend))
             }
         }
     }

@@ -15,12 +15,12 @@ use crate::{
         Claim, Lease, RecordId, StoreError, Token,
         batch::{Call, Write},
         diagnosed,
-        sql::{COLUMNS, FORMAT, refused},
+        sql::{COLUMNS, FORMAT, explain_rejected_table},
     },
 };
 
 /// The start of the comment on a records table. The version of the table's format follows it.
-pub(crate) const MARK: &str = "tower-idempotency table format ";
+pub(crate) const COMMENT_PREFIX: &str = "tower-idempotency table format ";
 
 /// The lease of a trial record, which must not expire during the check.
 const TRIAL_LEASE: Duration = Duration::from_secs(3600);
@@ -39,13 +39,13 @@ pub(crate) fn check_format(table: &str, comment: Option<&str>, columns: Option<&
         return Ok(());
     }
 
-    let reason = format!("its columns differ, and its comment is not `{MARK}{FORMAT}`");
-    Err(StoreError::unavailable(diagnosed(refused(table, format, &reason))))
+    let reason = format!("its columns differ, and its comment is not `{COMMENT_PREFIX}{FORMAT}`");
+    Err(StoreError::unavailable(diagnosed(explain_rejected_table(table, format, &reason))))
 }
 
 /// Reads the version of the format from a table's comment.
 fn parse_format(comment: &str) -> Option<i64> {
-    comment.strip_prefix(MARK)?.parse().ok()
+    comment.strip_prefix(COMMENT_PREFIX)?.parse().ok()
 }
 
 /// Returns the writes that claim, renew and complete a trial record, each with its verb for [`failed_trial`].
@@ -61,8 +61,8 @@ pub(crate) fn trial_writes() -> [(&'static str, Call); 3] {
     let response = StoredResponse::not_replayable(StatusCode::OK);
     [
         ("claim", Call::new(&id, Write::Claim(claim))),
-        ("renew", Call::new(&id, Write::Renew(token, lease, None))),
-        ("complete", Call::new(&id, Write::Complete(token, response, Duration::ZERO))),
+        ("renew", Call::new(&id, Write::Renew { token, lease, steps: None })),
+        ("complete", Call::new(&id, Write::Complete { token, response, retention: Duration::ZERO })),
     ]
 }
 

@@ -7,7 +7,7 @@
 ///
 /// The type has to provide these things:
 ///
-/// * A field `body` with its [`ServerStore`](super::ServerStore).
+/// * A field `inner` with its [`ServerStore`](super::ServerStore).
 /// * A method `receipt_statement` on the [`Table`](super::Table) of its dialect.
 /// * An implementation of [`Listing`](crate::store::sql::listing::Listing).
 ///
@@ -33,7 +33,7 @@ macro_rules! impl_store_traits {
             impl Store for $store {
                 /// Takes one round trip, or more if the record exists.
                 async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
-                    self.body.claim(id, claim).await
+                    self.inner.claim(id, claim).await
                 }
 
                 async fn renew(
@@ -43,7 +43,7 @@ macro_rules! impl_store_traits {
                     lease: Lease,
                     steps: Option<&StoredResponse>,
                 ) -> Result<Fenced, StoreError> {
-                    self.body.writes.fenced(id, Write::Renew(token, lease, steps.cloned())).await
+                    self.inner.batcher.send_fenced(id, Write::Renew { token, lease, steps: steps.cloned() }).await
                 }
 
                 async fn complete(
@@ -53,24 +53,27 @@ macro_rules! impl_store_traits {
                     response: &StoredResponse,
                     retention: Duration,
                 ) -> Result<Fenced, StoreError> {
-                    self.body.writes.fenced(id, Write::Complete(token, response.clone(), retention)).await
+                    self.inner
+                        .batcher
+                        .send_fenced(id, Write::Complete { token, response: response.clone(), retention })
+                        .await
                 }
 
                 async fn release(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-                    self.body.release(id, token).await
+                    self.inner.release(id, token).await
                 }
 
                 async fn lookup(&self, id: &RecordId) -> Result<Option<Record>, StoreError> {
-                    self.body.lookup(id).await
+                    self.inner.lookup(id).await
                 }
 
                 $(#[doc = $purge_doc])?
                 async fn purge(&self, limit: usize) -> Result<usize, StoreError> {
-                    self.body.purge(limit).await
+                    self.inner.purge(limit).await
                 }
 
                 async fn keeps_receipts(&self) -> Result<bool, StoreError> {
-                    self.body.keeps_receipts().await
+                    self.inner.keeps_receipts().await
                 }
 
                 fn receipt_statement(
@@ -80,7 +83,7 @@ macro_rules! impl_store_traits {
                     name_hash: &str,
                     receipt: &StoredResponse,
                 ) -> Result<ReceiptStatement, StoreError> {
-                    Ok(self.body.table.receipt_statement(id, token, name_hash, receipt))
+                    Ok(self.inner.table.receipt_statement(id, token, name_hash, receipt))
                 }
 
                 async fn receipts(
@@ -88,7 +91,7 @@ macro_rules! impl_store_traits {
                     id: &RecordId,
                     token: Token,
                 ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-                    self.body.receipts(id, token, None).await
+                    self.inner.receipts(id, token, None).await
                 }
 
                 async fn find_receipt(
@@ -97,11 +100,11 @@ macro_rules! impl_store_traits {
                     token: Token,
                     name_hash: &str,
                 ) -> Result<Option<Vec<StoredResponse>>, StoreError> {
-                    self.body.receipts(id, token, Some(name_hash)).await
+                    self.inner.receipts(id, token, Some(name_hash)).await
                 }
 
                 async fn replace_token(&self, id: &RecordId, claim: &Claim) -> Result<Fenced, StoreError> {
-                    self.body.replace_token(id, claim).await
+                    self.inner.replace_token(id, claim).await
                 }
 
                 async fn erase(
@@ -110,11 +113,11 @@ macro_rules! impl_store_traits {
                     token: Token,
                     replacement: &StoredResponse,
                 ) -> Result<Fenced, StoreError> {
-                    self.body.change_completed(id, token, Change::Erase(replacement.clone())).await
+                    self.inner.change_completed(id, token, Change::Erase(replacement.clone())).await
                 }
 
                 async fn forget(&self, id: &RecordId, token: Token) -> Result<Fenced, StoreError> {
-                    self.body.change_completed(id, token, Change::Forget).await
+                    self.inner.change_completed(id, token, Change::Forget).await
                 }
 
                 async fn amend(
@@ -126,7 +129,7 @@ macro_rules! impl_store_traits {
                     retention: Duration,
                 ) -> Result<Fenced, StoreError> {
                     let change = Change::Amend { token: new_token, response: response.clone(), retention };
-                    self.body.change_completed(id, token, change).await
+                    self.inner.change_completed(id, token, change).await
                 }
 
                 fn as_inspect(&self) -> Option<&dyn Inspect> {
@@ -151,7 +154,7 @@ macro_rules! impl_store_traits {
                     token: Token,
                     unsettled: Duration,
                 ) -> Option<Keeping<'a>> {
-                    Some(Box::pin(self.body.keep(id, token, unsettled)))
+                    Some(Box::pin(self.inner.keep_abandoned(id, token, unsettled)))
                 }
             }
         };

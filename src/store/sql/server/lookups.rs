@@ -79,7 +79,7 @@ impl Lookups {
     /// Reads a record together with all other lookups that wait for a connection.
     pub(super) async fn look_up<D: Records>(&self, table: &Arc<Table<D>>, id: &RecordId) -> LookupResult {
         let (caller, receiver) = oneshot::channel();
-        let has_moved = table.home().enter();
+        let has_moved = table.home().note_caller();
         let next_batch = &self.next_batch[usize::from(has_moved)];
         if let Some(new_batch) = next_batch.enqueue(id.clone(), caller) {
             table.home().spawn(send_batch(Arc::clone(table), new_batch));

@@ -10,14 +10,14 @@ use crate::{
     response::StoredResponse,
     store::{
         Claim, Fenced, RecordId, StoreError, Token,
-        batch::{Batcher, Call, Write, WriteResult},
+        batch::{Batcher, Call, SendMode, Write, WriteResult},
         sql::connections::Session,
     },
 };
 
 /// The statements with which a dialect reads and writes records.
 ///
-/// The methods `replace_token`, `change_completed` and `keep` do not wait for a locked record. They fail with
+/// The methods `replace_token`, `change_completed` and `keep_abandoned` do not wait for a locked record. They fail with
 /// `Retry::RowLocked` instead, and their caller [tries again](super::when_unlocked).
 pub(crate) trait Records: Dialect {
     /// The maximum number of records that one transaction of a purge removes.
@@ -27,14 +27,11 @@ pub(crate) trait Records: Dialect {
     fn bytes(call: &Call) -> usize;
 
     /// Sends a batch of calls of one kind, as [`Backend::send`](crate::store::batch::Backend::send) describes.
-    ///
-    /// `is_fallback` is set if the calls are a part of a batch that has failed. A locked row then has to fail them
-    /// quickly.
     fn send_batch(
         table: &Table<Self>,
         session: &mut Session<Self::Database>,
         calls: &[Call],
-        is_fallback: bool,
+        mode: SendMode,
     ) -> impl Future<Output = Result<Vec<WriteResult>, StoreError>> + Send;
 
     /// Releases a record. By default, the release joins the next batch of releases.
@@ -44,7 +41,7 @@ pub(crate) trait Records: Dialect {
         id: &RecordId,
         token: Token,
     ) -> impl Future<Output = Result<Fenced, StoreError>> + Send {
-        batcher.fenced(id, Write::Release(token))
+        batcher.send_fenced(id, Write::Release(token))
     }
 
     /// Reads records in one statement, and returns a result for each ID. Omits each response above `max_bytes`.
@@ -78,7 +75,7 @@ pub(crate) trait Records: Dialect {
     ) -> impl Future<Output = Result<Fenced, StoreError>> + Send;
 
     /// Keeps an abandoned record for `unsettled` after the end of its lease, if it has this fencing token.
-    fn keep(
+    fn keep_abandoned(
         table: &Table<Self>,
         session: &mut Session<Self::Database>,
         id: &RecordId,

@@ -156,7 +156,7 @@ impl<DB: Database> OpenTransaction<DB> {
         is_awaited: impl Fn() -> bool + Send,
     ) -> Result<Committed, StoreError> {
         if let Err(error) = self.return_to_savepoint().await {
-            return Err(self.database.failed(error).into_unavailable());
+            return Err(self.database.to_store_error(error).into_unavailable());
         }
 
         let connection = self.transaction.as_mut().expect(NOT_ENDED);
@@ -170,7 +170,7 @@ impl<DB: Database> OpenTransaction<DB> {
             Ok(Completion::Uncommitted(Committed::Applied)) if is_awaited() => {
                 return match self.database.commit(transaction).await {
                     Ok(()) => Ok(Committed::Applied),
-                    Err(error) => Err(self.database.failed(error).into_unavailable()),
+                    Err(error) => Err(self.database.to_store_error(error).into_unavailable()),
                 };
             }
             Ok(Completion::Uncommitted(Committed::Applied)) => Err(StoreError::unavailable("the commit timed out")),

@@ -97,7 +97,7 @@ impl<DB: Database> Shared<DB> {
                 break;
             }
             // If the run's work waits only for this call, it will never drop the guard. A spawned task still could.
-            if !is_used_by_spawned_task && self.monitor.is_only_wait().await {
+            if !is_used_by_spawned_task && self.monitor.is_deadlocked().await {
                 break;
             }
         }
@@ -109,7 +109,7 @@ impl<DB: Database> Shared<DB> {
 
         self.monitor.set_failed(true);
         self.monitor.warnings().emit(&Event::TransactionHeld(&self.id));
-        Err(sqlx::Error::InvalidArgument(TransactionMonitor::HELD.to_owned()))
+        Err(sqlx::Error::InvalidArgument(TransactionMonitor::DEADLOCK_MESSAGE.to_owned()))
     }
 
     /// Begins the transaction in an empty slot.

@@ -1,7 +1,7 @@
 //! The layers and `Once`s that share a [recovery scan](../../../../ARCHITECTURE.md#glossary).
 //!
 //! A layer and the layers derived from it have one scan, but each has an engine with its own options and recovery
-//! functions. A record does not say which of them has written it. So the scan asks [`Engines`] which engine has a
+//! functions. A record does not say which of them has written it. So the scan asks [`ScanTargets`] which engine has a
 //! record's recovery function, and otherwise for the value of an option that is safe for all of them.
 
 use std::{
@@ -24,14 +24,14 @@ use crate::{
 
 /// The engines that one scan serves, each as the [`ScanTarget`] of its layer or `Once`.
 #[derive(Debug, Default)]
-pub(super) struct Engines {
+pub(super) struct ScanTargets {
     /// The targets in the order in which they have joined. They are held weakly, so each leaves when it is dropped.
     list: Mutex<Vec<Weak<ScanTarget>>>,
 }
 
-impl Engines {
+impl ScanTargets {
     pub(super) fn add(&self, target: &Arc<ScanTarget>) {
-        let kinds = &target.coordinator.policy.recovered;
+        let kinds = &target.coordinator.policy.recoveries;
         let has_new_function = kinds.iter().any(|kind| self.responsible_for(&kind.name).is_none());
 
         let mut targets = self.lock();
@@ -63,7 +63,7 @@ impl Engines {
 }
 
 /// The recovery functions of the engines.
-impl Engines {
+impl ScanTargets {
     /// Returns the target that runs the recovery function with this name.
     ///
     /// If several have that function, the longest retention is safe for the records of all of them. Among equals, the
@@ -81,21 +81,21 @@ impl Engines {
 
     /// Returns the number of different recovery functions.
     pub(super) fn function_count(&self) -> usize {
-        let kinds = self.map_policies(|policy| policy.recovered.clone()).flatten();
+        let kinds = self.map_policies(|policy| policy.recoveries.clone()).flatten();
         let names: BTreeSet<_> = kinds.map(|kind| kind.name).collect();
         names.len()
     }
 
     fn with_function(&self, function_name: &str) -> impl Iterator<Item = Arc<ScanTarget>> {
         self.live_targets().into_iter().filter(move |target| {
-            let kinds = &target.coordinator.policy.recovered;
+            let kinds = &target.coordinator.policy.recoveries;
             kinds.iter().any(|kind| *kind.name == *function_name)
         })
     }
 }
 
 /// The options of all engines together.
-impl Engines {
+impl ScanTargets {
     /// Returns the time between two rounds of the scan, and between the starts of two passes over a listing.
     pub(super) fn scan_interval(&self) -> Duration {
         self.map_policies(|policy| policy.recover_after).fold(LONGEST_SCAN_PAUSE, Duration::min)
