@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::{
     dialect::{Resolved, Table},
     function::{Function, UsableFunctions},
-    statements::TAG,
+    statements::{TAG, quoted},
 };
 use crate::store::{
     StoreError,
@@ -229,8 +229,8 @@ fn describe_table_query(name: &str) -> String {
         "{TAG} select n.nspname::text, current_setting('role'), obj_description(c.oid, 'pg_class'), \
              (select string_agg(attname, ' ' order by attname) from pg_attribute \
               where attrelid = c.oid and attnum > 0 and not attisdropped) \
-         from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.oid = to_regclass('{}')",
-        name.replace('\'', "''")
+         from pg_class c join pg_namespace n on n.oid = c.relnamespace where c.oid = to_regclass({})",
+        quoted(name)
     )
 }
 
