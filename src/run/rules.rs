@@ -1,7 +1,13 @@
-//! The values and pure rules of the engine. Nothing here calls a store.
+//! The engine's settings, and the decisions that it makes without calling a store.
 //!
-//! The two central decisions are [`admission`], which says what a request may do after its claim, and [`final_write`],
-//! which says how its run ends. The settings behind them are the layer's [`policy`] and the run's [`mode`].
+//! The two central decisions are these:
+//!
+//! * [`admission`]: a request has looked its idempotency key up. May it run the handler, does it get a stored response,
+//!   or is it rejected?
+//! * [`final_write`]: the handler has returned. Is its response stored for the retries, and may the client see it?
+//!
+//! Both depend on the user's settings, which are in [`policy`]. [`mode`] says what the engine may assume about the
+//! user's code. The other modules hold small values that the whole engine shares.
 
 pub(super) mod admission;
 pub(super) mod attempt_number;

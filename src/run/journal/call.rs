@@ -1,14 +1,16 @@
-//! The arguments and the result of [`Journal::next_action`](super::Journal::next_action).
+//! The question that the engine asks the journal before each of a handler's calls, and the journal's answer.
 //!
-//! `run::steps` describes each call of a step, a commit or a decision with these types, and acts on the [`Next`] that
-//! it gets back.
+//! A handler calls `step("charge", …)`. The engine describes that call as a [`Called`], and passes it to
+//! [`Journal::next_action`](super::Journal::next_action). The journal knows what earlier attempts with the same
+//! idempotency key have done, and answers with a [`Next`]. Each call is a *step* to the journal, whatever its
+//! [`Effect`].
 
-/// One call of a step, a commit or a decision.
+/// One call that the handler is making.
 pub(in crate::run) struct Called<'a> {
     pub(in crate::run) name: &'a str,
-    /// The name hash of the enclosing step, or [`OUTERMOST`](crate::store::steps::OUTERMOST) if there is none.
+    /// The name hash of the step whose closure makes this call, or [`OUTERMOST`](crate::store::steps::OUTERMOST).
     pub(in crate::run) within: String,
-    /// Whether the call is an [item](../../../ARCHITECTURE.md#glossary), or is made inside an item.
+    /// Whether the call is one iteration of a loop, or is made inside one. Later attempts may omit such *items*.
     pub(in crate::run) is_item: bool,
     /// Whether the call is itself one iteration of a loop, as `item` and `commit_item` declare.
     pub(in crate::run) is_iteration: bool,
@@ -20,9 +22,9 @@ pub(in crate::run) struct Called<'a> {
 pub(in crate::run) enum Effect {
     /// The call goes to another service, so it may take effect even if it fails.
     AnyTime,
-    /// The call is a commit, which takes effect atomically with its receipt.
+    /// The call is a database transaction that also saves its own result, so it takes effect only if it finishes.
     WithCommit,
-    /// The call is a decision, which has no side effect.
+    /// The call only chooses a value that retries reuse, as `Attempt::decide` does. It has no side effect.
     Never,
 }
 
@@ -33,19 +35,19 @@ pub(in crate::run) struct Circumstances {
     pub(in crate::run) max_steps: usize,
     /// The time in milliseconds since 1970.
     pub(in crate::run) now: u64,
-    /// Whether writing the record would prevent the run's open transaction from committing.
+    /// Whether the handler has an open transaction that could no longer commit after a write to the key's record.
     pub(in crate::run) has_snapshot: bool,
 }
 
 /// What a call has to do next.
 pub(in crate::run) enum Next {
-    /// Run the step's work.
+    /// Run the step's closure.
     Work,
-    /// Record the step's intent, and then ask the journal again.
+    /// Write to the key's record that the step is about to start, so that a crash leaves a trace. Then ask again.
     RecordIntent,
     /// Return the saved result, because the step has already finished.
     Deliver,
-    /// Wait for the step with this name, which an earlier attempt has started, to be replayed.
+    /// Wait until this attempt calls the step with this name, which an earlier attempt has started.
     WaitFor(String),
     /// Wait for the call with this name, which has failed in this attempt, to be repeated.
     WaitForRepeat(String),

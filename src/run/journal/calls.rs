@@ -1,11 +1,15 @@
 //! The calls of this attempt that are running or have failed.
 //!
-//! The journal reports each call's beginning and end to [`Calls`]. The rules ask it which calls run concurrently, and
-//! which failures a new call may be a reaction to.
+//! A handler's booking fails, and it starts a refund. A retry may see the booking succeed, so the journal has to know
+//! that the refund followed a failure. It also has to know which calls run concurrently, because those are no reaction
+//! to each other. It reports the beginning and the end of each named call (each *step*) to [`Calls`].
 //!
-//! A call can fail in two ways. Its work can return an error or be cancelled, which leaves the
-//! [step](../../../ARCHITECTURE.md#glossary) without a result. Or the engine can fail the call, for example with a
-//! store error, even before the step is in the [`Table`]. Failures of the engine are therefore tracked by name.
+//! A call can fail in two ways:
+//!
+//! * Its closure returns an error or is cancelled, which leaves the step without a result. These calls are tracked by
+//!   their index in the [`Table`] of steps.
+//! * The engine fails the call, for example with a store error. That can happen before the step is in the table, so
+//!   these calls are tracked by name.
 
 use std::{
     collections::{BTreeSet, HashSet},
@@ -18,11 +22,12 @@ use crate::store::steps::name_hash;
 /// The running and the failed calls of one attempt.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    /// The indices of the running steps and commits that are not items.
+    /// The running steps that may have a side effect. *Items*, which are the steps in a loop, are left out.
     running: Vec<usize>,
-    /// The indices of the steps that an earlier attempt left unsent, and whose calls are waiting or running now.
+    /// The steps that an earlier attempt recorded but never sent, and whose calls are waiting or running now.
+    /// Concurrent calls must not wait for the steps inside these.
     reentered: BTreeSet<usize>,
-    /// The indices of the steps whose latest call has ended without a result.
+    /// The steps whose latest call has ended without a result.
     without_result: BTreeSet<usize>,
     /// The names whose latest call has reported a failure of the engine.
     engine_failures: HashSet<String>,
@@ -30,18 +35,18 @@ pub(super) struct Calls {
     given_up: HashSet<String>,
     /// The calls that failed because the steps of earlier attempts could not be read. The table does not have them yet.
     unregistered: Vec<String>,
-    /// The name hashes of the transactions inside which a step was rejected.
+    /// The name hashes of the transactions inside which a step was rejected, and which therefore must not commit.
     spoiled_transactions: Vec<String>,
 }
 
 /// Running calls.
 impl Calls {
-    /// Notes a call of a step that an earlier attempt left unsent.
+    /// Records a call of a step that an earlier attempt recorded but never sent.
     pub(super) fn reenter(&mut self, index: usize) {
         self.reentered.insert(index);
     }
 
-    /// Notes that the work of `step`, which has this index, has begun.
+    /// Records that the closure of `step`, which has this index, has begun.
     pub(super) fn begin(&mut self, index: usize, step: &Step) {
         // A repeat of a failed call may succeed, so other calls have a reason to wait for it again.
         let is_repeat = self.without_result.remove(&index);
@@ -54,7 +59,7 @@ impl Calls {
         }
     }
 
-    /// Notes that the work of `step`, which has this index, has returned or was cancelled.
+    /// Records that the closure of `step`, which has this index, has returned or was cancelled.
     pub(super) fn end(&mut self, index: usize, step: &Step) {
         self.running.retain(|&other| other != index);
         self.reentered.remove(&index);
@@ -68,7 +73,8 @@ impl Calls {
         self.reentered.contains(&index)
     }
 
-    /// Returns the indices of the running steps and commits that are not items, and do not enclose this step.
+    /// Returns the steps that run concurrently with this one. Items do not count, and neither do the steps whose
+    /// closures have called it.
     pub(super) fn running_beside(&self, index: usize, steps: &Table) -> Vec<usize> {
         self.running.iter().copied().filter(|&other| !steps.is_inside(index, other)).collect()
     }
@@ -82,7 +88,7 @@ impl Calls {
     }
 
     /// Notes that the engine has failed the latest call with this name.
-    pub(super) fn note_engine_failure(&mut self, name: &str, steps: &Table) {
+    pub(super) fn add_engine_failure(&mut self, name: &str, steps: &Table) {
         self.engine_failures.insert(name.to_owned());
         // The call may have failed while it was waiting, in which case `end` is never called for it.
         self.reentered.retain(|&index| steps[index].name() != name);
@@ -111,7 +117,7 @@ impl Calls {
     }
 
     /// Notes that a call has failed before its step could be added to the table.
-    pub(super) fn note_unregistered(&mut self, name: &str) {
+    pub(super) fn add_unregistered(&mut self, name: &str) {
         self.unregistered.push(name.to_owned());
     }
 

@@ -1,14 +1,18 @@
-//! The [decisions](../../../ARCHITECTURE.md#glossary) of this attempt, and when they are saved.
+//! Decides when the values that a handler has chosen with `Attempt::decide` are saved for its retries.
 //!
-//! A decision is saved just before something depends on it: with the next step's intent, or inside the next receipt. If
-//! it were saved later, a retry could repeat a charge at a new price. If it were saved earlier, it would cost a write,
-//! and bind retries to a stale value although nothing has happened.
+//! A handler decides on a price, and then charges it. The *decision* is saved just before the charge starts. If it were
+//! saved later, a retry could repeat the charge at a new price. If it were saved earlier, it would cost an extra write,
+//! and bind retries to a stale price although nothing has happened. So a decision goes through these states:
 //!
-//! The business error of a transaction that was rolled back counts as a decision too.
+//! ```text
+//! Tentative ── rely_on_all ──► NotYet ── a write is confirmed ──► InList
+//! ```
+//!
+//! A transaction that was rolled back with an error such as `SoldOut` counts as a decision too.
 
 use super::{state::Saved, table::Table};
 
-/// The decisions that one attempt has made. Their values and states are in the [`Table`].
+/// The decisions that one attempt has made. Each is an entry in the [`Table`] of steps, which has its value and state.
 #[derive(Debug, Default)]
 pub(super) struct Decisions {
     /// The indices of this attempt's decisions in the table, in the order in which they were made.
@@ -35,7 +39,7 @@ impl Decisions {
         self.indices.is_empty()
     }
 
-    /// Returns the indices of the decisions that neither the record's step list nor a receipt has yet.
+    /// Returns the indices of the decisions that the store does not have yet, whether they are tentative or not.
     pub(super) fn unsaved(&self, steps: &Table) -> impl Iterator<Item = usize> {
         self.indices.iter().copied().filter(|&index| steps[index].saved().is_pending())
     }

@@ -1,8 +1,18 @@
-//! The rules for the [items](../../../ARCHITECTURE.md#glossary) of a loop.
+//! Tells whether two of a handler's calls belong to the same iteration of a loop.
 //!
-//! Items are independent of each other, so a failure in one item does not hold up the next. The calls inside one item
-//! do depend on each other, as a handler's calls do. Otherwise one attempt could refund an order line that the next
-//! attempt books. The other rules use these functions to tell the two cases apart.
+//! A handler processes the lines of an order, each as an *item* with further named calls (*steps*) inside:
+//!
+//! ```text
+//! item "line-1" ── commit "book-1" fails ── step "refund-1"
+//! item "line-2" ── commit "book-2"
+//! ```
+//!
+//! Items are independent, so the failure of "book-1" must not hold up "book-2". But "refund-1" may be a reaction to it.
+//! If the next attempt simply repeated "book-1", that line could be both booked and refunded. The journal's other rules
+//! use these functions to tell the two cases apart. A *commit* is a step that is a database transaction.
+//!
+//! `is_item` is true for everything in the example, and `is_iteration` only for the two lines themselves. Steps are
+//! identified by their indices in the [`Table`], which are in the order in which they began.
 
 use super::{
     call::Called,
@@ -32,6 +42,8 @@ pub(super) fn first_related_to(
         None => Vec::new(),
     };
 
+    // Two calls are independent only if each is in an iteration that the other is not in. So a call after the loop
+    // still depends on the items, and an item depends on the calls before the loop.
     candidates.find(|&candidate| {
         let around_candidate: Vec<usize> = iterations_around(steps, candidate).collect();
         let candidate_has_own_item = around_candidate.iter().any(|item| !around_call.contains(item));
@@ -56,9 +68,10 @@ pub(super) fn follows_commit_in_doubt(view: &View<'_>, call: &Called<'_>) -> boo
 }
 
 /// Returns the first step that an earlier attempt started after this commit in the same item, and that this attempt has
-/// not replayed. That step may have been a reaction to the commit's failure, such as a refund.
+/// not come across. That step may have been a reaction to the commit's failure, such as a refund.
 pub(super) fn reaction_in_same_item(steps: &Table, commit: usize) -> Option<usize> {
     let item = iterations_around(steps, commit).next()?;
+    // The commit is a whole iteration, so its item has no other steps.
     if item == commit {
         return None;
     }
@@ -70,6 +83,8 @@ pub(super) fn reaction_in_same_item(steps: &Table, commit: usize) -> Option<usiz
 }
 
 /// Returns whether this step has failed, and an item around it has seen that failure and still finished.
+///
+/// `Flag::LeftOut` means that the enclosing closure finished without calling the step, so it has seen no failure.
 pub(super) fn is_ignored_by_its_item(steps: &Table, index: usize) -> bool {
     let step = &steps[index];
     if step.is_finished() || step.has_flag(Flag::LeftOut) {
@@ -79,7 +94,8 @@ pub(super) fn is_ignored_by_its_item(steps: &Table, index: usize) -> bool {
 }
 
 fn is_item_that_ran_to_its_end(step: &Step) -> bool {
-    // A decision is stored as an item too, and an item that an operator has settled has seen no failure.
+    // Two other things look like a finished item: a value saved by `Attempt::decide`, and an item whose result an
+    // operator has entered. Neither is a loop body that has run to its end.
     step.is_item() && step.is_finished() && !step.has_flag(Flag::Decision) && !step.has_flag(Flag::Settled)
 }
 

@@ -1,19 +1,27 @@
-//! Tracks the last attempt that may have called each step, to detect outdated lookups by an operator.
+//! Detects that an operator's command rests on an outdated lookup.
 //!
-//! Before operators [settle](../../../ARCHITECTURE.md#glossary) or retract a step, they look up at the gateway what it
-//! did. That finding is outdated if an attempt has called the step since. So `run::admin` and the CLI check a command's
-//! [`LookedUp`] against the record's [`LastCalls`].
+//! A charge has timed out in attempt 1. An operator looks it up at the gateway, and finds nothing. Meanwhile a retry
+//! runs as attempt 2, and charges the card. If the operator now declared that the charge never happened, it could be
+//! made twice. So each command says which attempt was looked up ([`LookedUp`]), and is rejected if a later attempt may
+//! have made the call since ([`LastCalls`]).
 //!
-//! An unfinished step is repeated without a write, so by default every takeover counts as a call of every step. A run
-//! that knows which steps it did not call says so in its final write, in the header `steps-called`:
+//! A *step* is such a named call. An operator *settles* a step by entering its result, or *retracts* it by declaring
+//! that it had no effect. Each attempt owns the key's record under its own random *fencing token*.
+//!
+//! An unfinished step is repeated without a write, so by default every attempt counts as a call of every step. An
+//! attempt that knows which steps it did not call says so at its end, in the header `steps-called` of the record's step
+//! list:
 //!
 //! ```text
-//! holder series attempt [hash:attempt]... [=hash:attempt]...
+//! holder   series   attempt [hash:attempt]... [=hash:attempt]...
+//! 9b1d44c0 5f0c2a9e 3       <hash of "charge">:1
 //! ```
 //!
-//! These words are the fields of [`LastCalls`], in order. The header is valid only while the record has the fencing
-//! token that `holder` identifies. A crash, or a version of this crate that does not know the header, therefore makes
-//! all earlier lookups outdated.
+//! These words are the fields of [`LastCalls`], in order, and they are stored data. In the example, attempt 3 may have
+//! had side effects, but "charge" was last called by attempt 1. So a lookup of attempt 1 still holds for that step.
+//!
+//! The header is valid only while the record has the token that `holder` identifies. An attempt that crashes, or whose
+//! version of this crate does not know the header, therefore makes all earlier lookups outdated.
 
 use std::{cmp::Ordering, collections::BTreeMap, fmt, str::FromStr};
 
@@ -209,7 +217,8 @@ impl LookedUp {
         self.check_no_later_call(record, step)?;
         self.check_same_record(record)?;
 
-        // Otherwise rerunning an old script would undo a correction, and the step's side effect would happen twice.
+        // A step that was settled after the lookup must not be retracted. Otherwise rerunning an old script would undo
+        // that correction, and the step's side effect would happen twice.
         if let Some(name) = step
             && is_retraction
             && self.attempt < record.attempt
@@ -237,7 +246,8 @@ impl LookedUp {
 
     /// Checks that the lookup concerned this record, and not an earlier record of the same key.
     fn check_same_record(self, record: &Record) -> Result<(), String> {
-        // A listing that could not read the steps has identified the attempt by its fencing token.
+        // A listing cannot always read the header. It then uses the tag of the fencing token as the series, so either
+        // is accepted.
         let is_other_series =
             self.series.is_some_and(|series| series != series_of(record) && series != token_tag(record.token));
 
@@ -284,9 +294,11 @@ impl LookedUp {
             return Ok(None);
         }
 
-        // A retry does not set `Flag::Rejected`. If a retry has run since, and the result is still unread, its type is
-        // probably wrong too.
+        // The record is no longer marked as resumed once a further attempt has run. That attempt would have made the
+        // result permanent if it could read it. So the result's type is probably wrong, although only a recovery sets
+        // `Flag::Rejected` to say so.
         let may_correct = may_correct || !record.is_resumed();
+        // The result from the newer lookup wins.
         let earlier_lookup = LastCalls::of(record).lookup_of(name).unwrap_or(self.attempt);
         let may_replace = match self.attempt.cmp(&earlier_lookup) {
             Ordering::Less => false,
@@ -347,7 +359,7 @@ fn lookup_key(name: &str) -> String {
     format!("={}", name_hash(name))
 }
 
-/// Returns a record's series, which does not depend on its attempt number.
+/// Returns a record's [series](LastCalls::series), which tells it from earlier records of the same key.
 fn series_of(record: &Record) -> u32 {
     if let State::Completed(_) = record.state {
         return completed_series(record.token);

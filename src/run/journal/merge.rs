@@ -1,8 +1,18 @@
-//! Merges the step list and the [receipts](../../../ARCHITECTURE.md#glossary) of a record into the journal's steps.
+//! Merges what the store says about a handler's named calls (its *steps*) into the journal.
 //!
-//! A rerun merges what earlier attempts have left. A run also merges the receipts of its own commits, which finish only
-//! in this way, and the steps of a retry that held the record while the run was paused. So the journal may already have
-//! a step that it reads. A step that has finished in either version stays finished.
+//! The store has steps in two places. The key's record has a *step list*. In addition, each *commit* (a named database
+//! transaction) inserts a *receipt*, which is a row with that commit's result and perhaps further steps.
+//!
+//! Merging happens in three situations:
+//!
+//! * A retry loads what earlier attempts have left.
+//! * A run reads the receipt of its own commit. A commit finishes only in this way.
+//! * A run was paused, a retry took its key over and gave up, and the first run has got the key back.
+//!
+//! So the journal may already have a step that it reads. A step that has finished in either version stays finished.
+//!
+//! A step is written to the list before it starts, and that entry is its *intent*. If the call then never happens, the
+//! entry is marked as *unsent*. Throughout this file, `other` is the store's version of a step.
 
 use super::{
     record::RecordState,
@@ -17,7 +27,7 @@ use crate::{
 
 /// Merges a record's step list.
 pub(super) fn merge_list(list: Vec<StoredStep>, steps: &mut Table, record: &mut RecordState, mode: Mode) {
-    record.note_list_found();
+    record.mark_list_found();
     for other in list {
         merge_step(other, steps, mode);
     }
@@ -27,14 +37,15 @@ pub(super) fn merge_list(list: Vec<StoredStep>, steps: &mut Table, record: &mut 
 pub(super) fn merge_receipt(mut receipt: Vec<StoredStep>, steps: &mut Table, record: &mut RecordState, mode: Mode) {
     // The first result in a receipt is that of its own commit.
     let Some(commit) = receipt.iter_mut().find(|step| step.is_finished()) else { return };
-    record.note_receipt_found();
+    record.mark_receipt_found();
 
     // The step finished when its transaction committed, and other steps may have finished since the receipt was
     // encoded.
     commit.order = Some(steps.next_order());
     let commit_name = commit.name.clone();
 
-    // Drop the calls that an operator has retracted since the receipt named them.
+    // A receipt cannot be changed. If an operator has since declared that one of its unfinished steps had no effect,
+    // the receipt's version of that step is outdated.
     receipt.retain(|other| other.is_finished() || !steps.get(&other.name).is_some_and(Step::is_retracted_by_operator));
     for other in receipt {
         merge_step(other, steps, mode);
@@ -44,7 +55,7 @@ pub(super) fn merge_receipt(mut receipt: Vec<StoredStep>, steps: &mut Table, rec
     if !commit.stored().is_void {
         commit.set_saved(Saved::InReceipt);
     } else if commit.has_begun() {
-        // Only the step list can mark a result as void, so a void result still has to be written there.
+        // This run has marked the result as unusable (void). Only the step list can say that, so it has to be written.
         commit.set_saved(Saved::NotYet);
     }
 }
@@ -58,9 +69,10 @@ fn merge_step(other: StoredStep, steps: &mut Table, mode: Mode) {
 
 /// Adds a step that only another run has called.
 fn add_new_step(mut other: StoredStep, steps: &mut Table) {
-    let index = steps.add(&other.name);
+    let index = steps.index_or_add(&other.name);
 
-    // While the store says that the step has sent nothing, its intent has to be recorded again.
+    // An unsent step stays unrecorded, so its intent is written again before it is called. Otherwise the store would
+    // still say "unsent" after a crash during that call.
     let is_unsent = other.take_unsent();
     if !is_unsent {
         steps[index].set_sent(Sent::Earlier);
@@ -75,12 +87,13 @@ fn add_new_step(mut other: StoredStep, steps: &mut Table) {
 /// Combines a step that the journal already has with its version in the store.
 fn update_known_step(index: usize, mut other: StoredStep, steps: &mut Table, mode: Mode) {
     let is_unsent = other.take_unsent();
-    // Only plain work can share its record with another run. Resumable work already knows every call of this step.
+    // The other run may have sent this step too. Only a run in plain mode gets its key back from another run. In
+    // resumable mode, the journal already knows every call of this step.
     if mode == Mode::Plain && !is_unsent && other.may_have_taken_effect() {
         steps[index].set_sent(Sent::Earlier);
     }
 
-    // While the store says that another run's step has sent nothing, its intent has to be recorded again.
+    // As in `add_new_step`, a step that the store shows as unsent needs a new intent before it is called.
     let needs_new_intent = steps[index].origin() == Origin::AnotherRun && steps[index].sent() == Sent::Nothing;
     if !needs_new_intent {
         steps.mark_recorded(index);
@@ -102,7 +115,8 @@ fn update_known_step(index: usize, mut other: StoredStep, steps: &mut Table, mod
     adopt_result(index, other, steps);
 }
 
-/// Notes that another run has started a step. This attempt has to replay that step, unless it is an item.
+/// Marks a step as started by another run. This attempt then has to call it again, unless it is an *item*, which is a
+/// step in a loop.
 fn attribute_to_another_run(index: usize, other: &StoredStep, steps: &mut Table) {
     steps[index].attribute_to_another_run();
     if !other.is_item {
@@ -115,7 +129,8 @@ fn adopt_result(index: usize, other: StoredStep, steps: &mut Table) {
     let Some(order) = other.order else { return };
     steps.set_result(index, order, other.result);
 
-    // An operator can still retract a settled step, whose age then counts from its first call.
+    // `set_result` clears the start time. But an operator has entered this result, and can still withdraw it. The
+    // step's age then counts from its first call again.
     if other.flags.has(Flag::Settled) {
         steps[index].set_start_time(other.begun_at);
     }

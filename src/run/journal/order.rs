@@ -1,10 +1,20 @@
-//! Keeps an attempt from overtaking the [steps](../../../ARCHITECTURE.md#glossary) of earlier attempts.
+//! Makes a retry go through the calls of earlier attempts before it starts new ones.
 //!
-//! A new step may be an earlier step under another name, or an alternative to it, such as a second way to pay. It would
-//! then have the same side effect twice. So a new step waits until the earlier steps are replayed. Where waiting would
-//! block correct programs, the step starts anyway, and the engine logs a warning.
+//! Attempt 1 pays with the named call (the *step*) "card", and dies. Attempt 2 takes another branch, and calls
+//! "wallet". If that started, the customer would pay twice. A step that a deployment has renamed looks just the same.
+//! So a new step waits until this attempt has *replayed* the earlier steps, by calling them again, or has skipped them.
+//! Until then, those steps are *unresolved*. Waiting helps because a concurrent task may be about to replay them.
 //!
-//! These rules apply in both modes. Each function that finds a step returns its index.
+//! | the call is                                      | it waits for                                     |
+//! | ------------------------------------------------ | ------------------------------------------------ |
+//! | a *decision*, which only saves a value           | nothing                                          |
+//! | an *item* (a step in a loop) other than a commit | nothing, because items may come in any order     |
+//! | a new step, or one that was never sent           | the steps of earlier attempts                    |
+//! | an unfinished *commit* (a database transaction)  | the steps before it, or all of them if it failed |
+//! | any other step of an earlier attempt             | nothing, because this call is its replay         |
+//!
+//! Where waiting would block correct programs, the step starts anyway, and [`overtaken_by`] gives the reason for a
+//! warning. Steps are identified by their indices, which are in the order in which they began.
 
 use super::{
     call::{Called, Effect},
@@ -14,10 +24,7 @@ use super::{
     unresolved,
     view::View,
 };
-use crate::{
-    run::rules::{final_write::Restriction, mode::Role},
-    store::steps::Flag,
-};
+use crate::{run::rules::mode::Role, store::steps::Flag};
 
 /// Returns the step of an earlier attempt that `call` has to wait for.
 ///
@@ -26,7 +33,7 @@ pub(super) fn awaited_by(view: &View<'_>, call: &Called<'_>, own_index: Option<u
     let may_start_at_once = match call.effect {
         Effect::Never => true,
         Effect::AnyTime => call.is_item,
-        // No transaction commits while a step is unresolved, even if the transaction is an item or has failed before.
+        // A transaction waits even if it is an item.
         Effect::WithCommit => false,
     };
     if may_start_at_once {
@@ -38,8 +45,9 @@ pub(super) fn awaited_by(view: &View<'_>, call: &Called<'_>, own_index: Option<u
 
     let counts_as_new = own_step.is_unsent() || is_commit_to_retry(own_step);
     if counts_as_new {
-        // A step can replay the steps inside it only after it has started, so it must not wait for them. The same goes
-        // for the steps that the other branches of a join are about to enter.
+        // A step's closure can call further steps. It can replay those only after it has started, so it must not wait
+        // for them. The same goes for the steps inside a concurrent call that is about to start, or the two calls would
+        // wait for each other.
         let is_being_entered = |outer: usize| outer == own_index || view.calls.is_reentered(outer);
         return awaited_before(view, view.steps.len())
             .find(|&index| !view.steps.enclosing(index).any(is_being_entered));
@@ -58,15 +66,20 @@ pub(super) fn first_awaited(view: &View<'_>) -> Option<usize> {
 
 /// Returns the steps with an index below `end` that a new step has to wait for.
 fn awaited_before(view: &View<'_>, end: usize) -> impl Iterator<Item = usize> {
-    view.steps.expected_before(end).filter(|&index| is_awaited(view, index) && !view.is_bypassed(index))
+    view.steps
+        .expected_before(end)
+        .filter(|&index| is_awaited(view, index) && !view.is_in_replayed_or_skipped_step(index))
 }
 
+/// Returns whether the step with this index holds up new steps.
 fn is_awaited(view: &View<'_>, index: usize) -> bool {
     let step = &view.steps[index];
-    if is_accounted_for(step, view.role) || step.is_item() || step.origin() == Origin::ThisRun {
+    if is_dealt_with(step, view.role) || step.is_item() || step.origin() == Origin::ThisRun {
         return false;
     }
 
+    // A finished step holds them up unless a `recover` function has looked at a later step. An unfinished one does if
+    // it may have had a side effect, unless its attempt has continued without it (`Flag::Tolerated`).
     if step.is_finished() {
         !plain::is_superseded(view, index)
     } else {
@@ -75,7 +88,10 @@ fn is_awaited(view: &View<'_>, index: usize) -> bool {
 }
 
 /// Returns whether this attempt has done enough with a step to let new steps start.
-fn is_accounted_for(step: &Step, role: Role) -> bool {
+///
+/// Merely reading a step is enough only for the functions that recover interrupted work. `recover_from` continues the
+/// handler, so it still has to call an unfinished step. `recover` may do something else instead, such as a refund.
+fn is_dealt_with(step: &Step, role: Role) -> bool {
     match step.visit() {
         Visit::Unseen => false,
         Visit::Read => match role {
@@ -87,8 +103,10 @@ fn is_accounted_for(step: &Step, role: Role) -> bool {
     }
 }
 
-/// Returns whether a transaction that failed in an earlier attempt has to wait for all other steps, as a new
-/// transaction does. The steps after it may be a fallback for it, unless they ran concurrently with it.
+/// Returns whether this is a transaction that failed in an earlier attempt, and has to wait as a new step does.
+///
+/// The steps after it may be a fallback for it, so it waits for those too. That does not apply if it ran concurrently
+/// with other steps.
 fn is_commit_to_retry(step: &Step) -> bool {
     let is_from_earlier_attempt = step.origin() == Origin::AnotherRun && !step.has_begun();
     let has_failed_without_effect = !step.is_finished() && !step.may_have_taken_effect();
@@ -98,7 +116,8 @@ fn is_commit_to_retry(step: &Step) -> bool {
     is_from_earlier_attempt && has_failed_without_effect && !is_tolerated && !step.has_flag(Flag::Concurrent)
 }
 
-/// Returns an unresolved step that the step `own_index` has started without, although the two may be alternatives.
+/// Returns an unresolved step that the step `own_index` has started without, although the two may be alternatives. The
+/// engine logs that as a warning.
 pub(super) fn overtaken_by(view: &View<'_>, own_index: usize) -> Option<usize> {
     let steps = view.steps;
     if !steps[own_index].is_item() {
@@ -114,8 +133,9 @@ pub(super) fn overtaken_by(view: &View<'_>, own_index: usize) -> Option<usize> {
     if counts_as_new { first_awaited(view) } else { awaited_before(view, own_index).next() }
 }
 
-/// Returns a step with which an earlier attempt continued after this commit had failed, such as a refund. The commit
-/// must not succeed while that step is unresolved.
+/// Returns a step with which an earlier attempt continued after this commit had failed.
+///
+/// For example, "book" failed and "refund" followed. While the refund is unresolved, the booking must not succeed.
 pub(super) fn reaction_to(view: &View<'_>, commit: usize) -> Option<usize> {
     let steps = view.steps;
     if steps[commit].is_finished() || !steps[commit].has_flag(Flag::Tolerated) {
@@ -123,23 +143,26 @@ pub(super) fn reaction_to(view: &View<'_>, commit: usize) -> Option<usize> {
     }
 
     if steps[commit].is_item() {
-        // In plain mode, an optional commit and the step after it look the same as a failure and its refund.
+        // A resumable handler declares its optional calls, and a plain one does not. So in plain mode, an optional
+        // commit and the step after it look the same as a failure and its refund, and have to be allowed.
         return if view.is_resumable() { items::reaction_in_same_item(steps, commit) } else { None };
     }
 
     (commit + 1..steps.len()).find(|&later| {
+        // A loop that ran concurrently with the commit is no reaction to it, and neither is a step in its own closure.
         let is_in_other_branch = steps[later].is_item() && steps[later].has_flag(Flag::Concurrent);
         !is_in_other_branch && is_unseen_and_unresolved(view, later) && !steps.is_inside(later, commit)
     })
 }
 
 fn is_unseen_and_unresolved(view: &View<'_>, index: usize) -> bool {
-    view.steps[index].visit() == Visit::Unseen && unresolved::restriction_of(view, index) >= Restriction::BlocksErrors
+    view.steps[index].visit() == Visit::Unseen && unresolved::restriction_of(view, index).blocks_errors()
 }
 
 /// Returns whether a concurrent step finished before the finished step `own_index`, and has not been replayed yet.
 ///
-/// The faster step has to return first, so that a race has the same winner in each attempt.
+/// A handler may race two steps with `select!`. In a retry, both saved results are ready at once. The faster step has
+/// to return first, so that the race has the same winner in each attempt.
 pub(super) fn has_faster_rival(view: &View<'_>, own_index: usize) -> bool {
     let own_step = &view.steps[own_index];
     if !may_be_in_race(own_step) {
@@ -150,7 +173,7 @@ pub(super) fn has_faster_rival(view: &View<'_>, own_index: usize) -> bool {
         let rival = &view.steps[index];
         let may_still_return = matches!(rival.visit(), Visit::Unseen | Visit::Covered | Visit::Called);
         let was_faster = rival.is_finished() && rival.stored().order < own_step.stored().order;
-        may_still_return && was_faster && may_be_in_race(rival) && !view.is_bypassed(index)
+        may_still_return && was_faster && may_be_in_race(rival) && !view.is_in_replayed_or_skipped_step(index)
     })
 }
 

@@ -1,8 +1,10 @@
-//! The path that this attempt has taken through its [steps](../../../ARCHITECTURE.md#glossary).
+//! How far this attempt has got through the handler's named calls (its *steps*).
 //!
-//! An attempt may omit a step of an earlier attempt for a good reason, for example because it processes only the
-//! remaining items of a loop. The rules in [`plain`](super::plain) and [`resumable`](super::resumable) read the
-//! [`AttemptPath`] to tell such an omission from a step that the attempt has overlooked.
+//! Attempt 1 has paid three of five invoices in a loop, and died. Attempt 2 loops over the remaining two, so it never
+//! calls the first three steps. That is correct, whereas an attempt that overlooks a charge is not. The rules in
+//! [`plain`](super::plain) and [`resumable`](super::resumable) read the [`AttemptPath`] to tell these cases apart.
+//!
+//! Steps are identified by their indices, which are in the order in which they first began.
 
 use std::collections::HashSet;
 
@@ -11,13 +13,14 @@ use std::collections::HashSet;
 pub(super) struct AttemptPath {
     /// Whether the work has called anything with a side effect, whatever became of that call.
     has_calls: bool,
-    /// Whether the work has called an item.
+    /// Whether the work has called an *item*, which is a step in a loop.
     has_entered_loop: bool,
     /// Whether the work has listed the steps, or asked for a step's result.
     has_read_steps: bool,
     /// Whether the work has asked for the result of a step that the record does not have.
     has_read_missing_step: bool,
-    /// The index of the decision from which a `recover_from` function has started. Other work starts at 0.
+    /// The index of the step at which this attempt has started. It is 0, except for a `recover_from` function, which
+    /// continues a crashed handler from a value that it had saved.
     start: usize,
     /// The highest index of a finished step that the work has called or read.
     furthest: usize,
@@ -30,7 +33,7 @@ impl AttemptPath {
         self.start = index;
     }
 
-    pub(super) fn note_call(&mut self) {
+    pub(super) fn mark_called(&mut self) {
         self.has_calls = true;
     }
 
@@ -38,11 +41,11 @@ impl AttemptPath {
         self.has_entered_loop = true;
     }
 
-    pub(super) fn note_read(&mut self) {
+    pub(super) fn mark_steps_read(&mut self) {
         self.has_read_steps = true;
     }
 
-    pub(super) fn note_missing_step(&mut self) {
+    pub(super) fn mark_missing_step_read(&mut self) {
         self.has_read_missing_step = true;
     }
 
@@ -77,7 +80,7 @@ impl AttemptPath {
     }
 
     /// Returns whether the work has called or read a finished step that began after the step with this index.
-    pub(super) fn is_beyond(&self, index: usize) -> bool {
+    pub(super) fn has_reached_step_after(&self, index: usize) -> bool {
         index < self.furthest
     }
 

@@ -1,8 +1,15 @@
-//! What a run knows about the step list in its [record](../../../ARCHITECTURE.md#glossary).
+//! What a running handler knows about its *step list*, in which the key's record keeps its named calls (its *steps*).
 //!
-//! Each write replaces the whole list. The engine takes a [`Snapshot`] together with the encoded list, sends the
-//! write, and reports its outcome with that snapshot. The snapshot is needed because other steps can begin and finish
-//! while the write is under way.
+//! Each write replaces the whole list, which causes two problems:
+//!
+//! * Steps can finish while a write is under way, and must not count as saved when it is confirmed. So the engine takes
+//!   a [`Snapshot`] together with the encoded list, and reports the write's outcome with that snapshot.
+//! * A write that has timed out may still reach the store, and replace a newer list. So each list has a version, by
+//!   which some stores ignore a late write. For the other stores, no newer result counts as saved after a timeout.
+//!
+//! The result of a named database transaction is normally not in the list. It is in a *receipt*, which is a row that
+//! the transaction itself has inserted. A *tentative decision* is a value that the handler has chosen, and that is not
+//! written until something depends on it.
 
 use super::{decisions::Decisions, state::Saved, step::Step, table::Table};
 use crate::{response::StoredResponse, store::steps::Owner};
@@ -15,8 +22,8 @@ pub(super) struct RecordState {
     has_failed_write: bool,
     /// The number of results in the first write that has timed out, if one has.
     ///
-    /// In a store that does not version step lists, that write may still arrive and overwrite a later one, so this run
-    /// cannot safely start another step. The next attempt is safe, because it has a different fencing token.
+    /// That write may still overwrite a later one, so this run cannot safely start another step. The next attempt is
+    /// safe, because the store rejects the writes of a record's former owner.
     results_in_timed_out_write: Option<usize>,
     /// Whether a result may be in a receipt.
     has_receipts: bool,
@@ -42,7 +49,7 @@ pub(in crate::run) struct Snapshot {
     new_results: Vec<NewResult>,
 }
 
-/// A result in a write, and whether it was void when that write was encoded.
+/// A result in a write, and whether it was marked as unusable (void) when that write was encoded.
 struct NewResult {
     index: usize,
     is_void: bool,
@@ -71,17 +78,17 @@ impl RecordState {
     }
 
     /// Notes that the record was read, whatever it contained.
-    pub(super) fn note_read(&mut self) {
+    pub(super) fn mark_as_read(&mut self) {
         if self.content == Content::Unread {
             self.content = Content::Nothing;
         }
     }
 
-    pub(super) fn note_list_found(&mut self) {
+    pub(super) fn mark_list_found(&mut self) {
         self.content = Content::Something;
     }
 
-    pub(super) fn note_receipt_found(&mut self) {
+    pub(super) fn mark_receipt_found(&mut self) {
         self.content = Content::Something;
         self.has_receipts = true;
     }
@@ -93,7 +100,8 @@ impl RecordState {
 
     /// Encodes the step list for the next write.
     pub(super) fn encode(&self, steps: &mut Table, decisions: &Decisions, owner: Option<&Owner>) -> StoredResponse {
-        // A receipt is listed only to show that it precedes a step, so the list does not grow with every receipt.
+        // A step whose result is in a receipt is listed only if another step has finished after it, to preserve their
+        // order. So a long series of transactions does not make the list grow.
         let last_listed_order = if self.has_receipts { highest_order_outside_receipts(steps) } else { None };
         let is_listed = |step: &Step| {
             self.lists_all_receipts || step.saved() != Saved::InReceipt || step.stored().order < last_listed_order
@@ -103,11 +111,11 @@ impl RecordState {
         let version = steps.len() + result_count(steps, decisions);
         let version = u32::try_from(version).unwrap_or(u32::MAX);
 
-        steps.list(is_listed).encode(Some(version), owner)
+        steps.update_list(is_listed).encode(Some(version), owner)
     }
 
-    /// Notes that the store has confirmed a write, and marks what that write contained as saved.
-    pub(super) fn note_saved(&mut self, written: &Snapshot, steps: &mut Table) {
+    /// Marks what a write contained as saved, after the store has confirmed that write.
+    pub(super) fn confirm_write(&mut self, written: &Snapshot, steps: &mut Table) {
         self.content = Content::Something;
         self.has_failed_write = false;
 
@@ -127,7 +135,7 @@ impl RecordState {
     }
 
     /// Notes that a write has failed, although it may still reach the store.
-    pub(super) fn note_failed_write(&mut self, written: &Snapshot, has_timed_out: bool) {
+    pub(super) fn mark_write_failed(&mut self, written: &Snapshot, has_timed_out: bool) {
         self.has_failed_write = true;
         if has_timed_out {
             self.results_in_timed_out_write.get_or_insert(written.result_count);

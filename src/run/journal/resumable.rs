@@ -1,8 +1,17 @@
-//! The rules for [unresolved steps](../../../ARCHITECTURE.md#glossary) and failed calls in resumable work.
+//! The rules for a *resumable* handler, which makes all its side effects in named calls (*steps*) with saved results.
 //!
-//! A retry of resumable work repeats no side effect, so it is always safe to discard a response. No response is
-//! therefore stored while a step is unresolved. In addition, no new step starts after a call has failed, because the
-//! next attempt may see that call succeed, and take another path.
+//! A retry of such a handler repeats no side effect, so it is always safe to discard a response. That allows two strict
+//! rules:
+//!
+//! * **No new step starts after a call has failed** ([`blocking_failure`]). Suppose that "card" times out, and the
+//!   handler falls back to "wallet". The next attempt may see "card" succeed, and the customer has paid twice. The
+//!   handler has to repeat the failed call, or declare it optional by skipping it.
+//! * **No response is stored while a step is unresolved** ([`restriction`]). A step is *unresolved* if its call has
+//!   failed, or if an earlier attempt started it and this one has neither called nor skipped it. A stored response is
+//!   final, so nothing would ever book or refund that charge.
+//!
+//! Both rules are relaxed for *items*, the steps in a loop. Items are independent of each other, and a retry may loop
+//! over the remaining ones only. A *decision* is a step that only saves a value.
 //!
 //! [`unresolved`](super::unresolved) combines the restrictions of all steps.
 
@@ -34,6 +43,7 @@ pub(super) fn blocking_failure(view: &View<'_>, call: &Called<'_>, own_index: Op
 
 /// Returns whether any attempt has already been allowed to start this step.
 fn was_started_before(step: &Step) -> bool {
+    // This run may have prepared the step's entry in the record, and not have begun its closure yet.
     let has_intent_of_this_run = step.origin() == Origin::ThisRun && step.stored().may_have_taken_effect();
     step.has_begun() || has_intent_of_this_run || step.may_have_taken_effect() || step.is_decision()
 }
@@ -45,7 +55,9 @@ pub(super) fn may_be_fallback(view: &View<'_>, index: usize) -> bool {
 
 /// Returns the indices of the calls whose work has failed in this attempt, and that still matter to the work.
 fn failed_calls(view: &View<'_>) -> impl Iterator<Item = usize> {
-    view.calls.without_result().filter(|&index| view.steps[index].is_open() && !view.is_bypassed(index))
+    view.calls
+        .without_result()
+        .filter(|&index| view.steps[index].is_open() && !view.is_in_replayed_or_skipped_step(index))
 }
 
 /// Returns the index of a call that the engine has failed, for example with a store error, and that `call` may be a
@@ -61,29 +73,32 @@ pub(super) fn ignored_engine_failure(view: &View<'_>, call: &Called<'_>) -> Opti
         .filter_map(|name| view.steps.index_of(name))
         .collect();
 
-    let candidates = failed.into_iter().filter(|&index| !view.is_bypassed(index));
+    let candidates = failed.into_iter().filter(|&index| !view.is_in_replayed_or_skipped_step(index));
     items::first_related_to(view.steps, call, candidates)
 }
 
 /// Returns the restriction that a step puts on the attempt. `has_entered_loop` says whether the attempt has called any
 /// item.
 pub(super) fn restriction(step: &Step, has_entered_loop: bool) -> Restriction {
+    // This attempt has called the step, and that call has failed or is still running.
     if step.is_open() {
         return Restriction::BlocksAll;
     }
-    if step.visit() >= Visit::Skipped || !step.may_have_taken_effect() {
+    if step.visit().is_skipped_or_delivered() || !step.may_have_taken_effect() {
         return Restriction::None;
     }
+    // An earlier attempt has left the step with an unknown outcome.
     if !step.is_finished() {
         return Restriction::BlocksAll;
     }
 
     // The step has finished, so the only question is whether this attempt has taken its result into account.
-    if step.visit() >= Visit::Read {
+    if step.visit().is_seen_by_handler() {
         Restriction::None
     } else if step.is_item() {
         restriction_of_omitted_item(step, has_entered_loop)
     } else if step.visit() == Visit::Covered {
+        // The step ran during another step whose saved result this attempt has used, so it may be part of that step.
         Restriction::BlocksErrors
     } else {
         Restriction::BlocksAll
@@ -92,12 +107,13 @@ pub(super) fn restriction(step: &Step, has_entered_loop: bool) -> Restriction {
 
 /// Returns the restriction of a finished item that this attempt has not replayed.
 fn restriction_of_omitted_item(item: &Step, has_entered_loop: bool) -> Restriction {
+    // No item may have been left to process, so a success is plausible. An error may have come before the loop.
     if !has_entered_loop {
         return Restriction::BlocksErrors;
     }
 
-    // A loop may process only the remaining items. That looks the same as a loop over alternatives that stops at its
-    // first success, in which case two alternatives may have taken effect.
+    // The loop may process only the remaining items, which is fine. But if this item started after another had failed,
+    // the loop may try alternatives until one succeeds. Two of them may then have taken effect.
     if item.has_flag(Flag::AfterFailure) { Restriction::WarnOnly } else { Restriction::None }
 }
 

@@ -1,15 +1,17 @@
-//! The states of one [step](../../../ARCHITECTURE.md#glossary) in one attempt.
+//! The states of one *step*, which is a handler's named call, such as a charge, whose result is saved for retries.
 //!
-//! A [`Step`](super::step::Step) has one value of each of these types, because each answers a different question:
+//! Each *attempt* is one run of the handler. It *replays* a step of an earlier attempt by calling it again, which
+//! returns the saved result if there is one. A [`Step`](super::step::Step) has one value of each of these types,
+//! because each answers a different question. The last column shows a retry that has just loaded an unfinished charge.
 //!
-//! | type       | question                                            |
-//! | ---------- | --------------------------------------------------- |
-//! | [`Origin`] | Which run has started the step?                     |
-//! | [`Visit`]  | Has this attempt replayed or skipped it?            |
-//! | [`Work`]   | Has this attempt run its closure?                   |
-//! | [`Sent`]   | May a call have reached the other service?          |
-//! | [`Saved`]  | Does the store have its result?                     |
-//! | [`Commit`] | If it is a transaction, may that have committed?    |
+//! | type       | question                                         | example      |
+//! | ---------- | ------------------------------------------------ | ------------ |
+//! | [`Origin`] | Which run has started the step?                  | `AnotherRun` |
+//! | [`Visit`]  | Has this attempt replayed or skipped it?         | `Unseen`     |
+//! | [`Work`]   | Has this attempt run its closure?                | `NotBegun`   |
+//! | [`Sent`]   | May a call have reached the other service?       | `Earlier`    |
+//! | [`Saved`]  | Does the store have its result?                  | `InList`     |
+//! | [`Commit`] | If it is a transaction, may that have committed? | `None`       |
 
 /// Which run has brought a step into the state that the record shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +21,10 @@ pub(super) enum Origin {
     AnotherRun,
 }
 
-/// How far this attempt has got in replaying a step, from least to most.
+/// How far this attempt has got in replaying a step.
+///
+/// The variants are ordered from least to most, and that order matters. `Step::mark_visited` keeps the greater of two
+/// values, and the methods below compare them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Visit {
     /// This attempt has not come across the step.
@@ -37,7 +42,24 @@ pub(super) enum Visit {
     Delivered,
 }
 
-/// The state of a step's work in this attempt.
+impl Visit {
+    /// Returns whether the handler itself has read, called or skipped the step.
+    pub(super) fn is_seen_by_handler(self) -> bool {
+        self >= Self::Read
+    }
+
+    /// Returns whether the handler has called or skipped the step. A delivered step was called too.
+    pub(super) fn is_called_or_skipped(self) -> bool {
+        self >= Self::Called
+    }
+
+    /// Returns whether the handler is done with the step.
+    pub(super) fn is_skipped_or_delivered(self) -> bool {
+        self >= Self::Skipped
+    }
+}
+
+/// The state of a step's closure (its *work*) in this attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Work {
     NotBegun,
@@ -83,6 +105,9 @@ impl Work {
 }
 
 /// Which calls of a step may have reached another service.
+///
+/// The handler can *retract* its latest call, by declaring that it sent nothing, for example because the connection was
+/// refused. That says nothing about earlier calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sent {
     Nothing,
@@ -115,11 +140,11 @@ impl Sent {
 pub(super) enum Saved {
     /// The record's step list has the result, or the step has no result to save.
     InList,
-    /// A receipt has the result.
+    /// The step is a transaction, and the row that it has inserted (its *receipt*) has the result.
     InReceipt,
     /// The store has not confirmed a write of the result yet.
     NotYet,
-    /// The step is a decision that nothing depends on yet, so no step list contains its result.
+    /// The step is a value from `Attempt::decide` that nothing depends on yet, so it is not written yet.
     Tentative,
 }
 
@@ -130,14 +155,14 @@ impl Saved {
     }
 }
 
-/// The state of a commit's transaction, until the commit's result is delivered.
+/// The state of a step that is a database transaction, until its result is delivered to the handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Commit {
     /// The step has no transaction whose outcome is still of interest.
     None,
     /// The work believes that the transaction has not committed. Another run could still commit it.
     Declined,
-    /// The receipt's statement was issued, so the transaction may commit, or may already have committed.
+    /// The statement that saves the result was issued, so the transaction may commit, or may already have committed.
     InDoubt,
 }
 

@@ -1,7 +1,23 @@
-//! One [step](../../../ARCHITECTURE.md#glossary) as a run sees it, and every change of its state.
+//! One *step*, which is a handler's named call whose result is saved for retries, and every change of its state.
 //!
-//! The journal keeps commits and decisions as steps too. A [`Step`] combines what the record stores with what this
-//! attempt has done since, in the terms of [`state`](super::state). It knows no rule that involves a second step.
+//! A [`Step`] combines what the key's record stores about the call with what this *attempt* (this run of the handler)
+//! has done with it. It knows no rule that involves a second step. A successful charge goes through these methods:
+//!
+//! ```text
+//! new ─► begin ─► set_result ─► end ─► set_saved ─► deliver
+//! ```
+//!
+//! After a failure, `set_result` is missing, so the step stays *unfinished*, and may begin again.
+//!
+//! A step is a call to another service, a *commit* or a *decision*. A commit is a database transaction, which saves its
+//! result in a row called its *receipt*. A decision only saves a value. Steps can be called inside the closure of an
+//! *enclosing* step. These terms are used too:
+//!
+//! * An *item* is a step in a loop, which later attempts may omit.
+//! * The *intent* is the step's entry in the record, which is written before the call starts.
+//! * To *retract* a call is to declare that it had no effect. The handler or an operator can do that.
+//! * To *settle* a step is to enter its result, as an operator does after looking it up.
+//! * A *void* result is one that no attempt may use, for example because two calls had its name.
 
 use std::{
     cell::{Cell, OnceCell},
@@ -39,7 +55,8 @@ pub(super) struct Step {
     was_optional: bool,
     /// Whether this attempt has called the step as one iteration of a loop.
     is_iteration: bool,
-    /// How many statements this attempt has created for the step's receipt.
+    /// How many statements this attempt has created for inserting the step's receipt. Each try of the transaction has
+    /// its own.
     receipt_statements: usize,
     /// The index at which the enclosing step was last found. Each call in a loop needs the enclosing step of every
     /// other call, so searching each time would make the loop's cost cubic.
@@ -127,9 +144,10 @@ impl Step {
         self.work != Work::NotBegun
     }
 
-    /// Returns whether this attempt has started the step's work, and has neither got a result nor skipped the step.
+    /// Returns whether this attempt's call of the step has failed or is still running, and the handler has not skipped
+    /// the step.
     pub(super) fn is_open(&self) -> bool {
-        self.has_begun() && self.visit < Visit::Skipped && !self.is_finished()
+        self.has_begun() && !self.visit.is_skipped_or_delivered() && !self.is_finished()
     }
 
     /// Returns whether the step may have had a side effect in any attempt.
@@ -242,8 +260,10 @@ impl Step {
         self.stored.flags.add(flag);
     }
 
-    /// Tells later attempts that this commit or decision has had no side effect unless it has finished. A step that
-    /// has been called before keeps its flags.
+    /// Tells later attempts that this commit or decision has had no side effect unless it has finished, which is the
+    /// meaning of `Flag::Receipt`.
+    ///
+    /// A step that has been called before keeps its flags, because that call may have gone to another service.
     pub(super) fn flag_as_atomic(&mut self) {
         if self.origin == Origin::ThisRun && !self.has_begun() {
             self.add_flag(Flag::Receipt);
@@ -258,8 +278,9 @@ impl Step {
         self.sent = Sent::Nothing;
     }
 
-    /// Notes the time of the step's first call, from which the age of the gateway's idempotency key is counted.
-    pub(super) fn note_first_start(&mut self, now: u64) {
+    /// Sets the time of the step's first call, unless it has one. A step that is too old is not repeated, because the
+    /// gateway may have forgotten its idempotency key.
+    pub(super) fn set_first_start_time(&mut self, now: u64) {
         if self.sent == Sent::Nothing {
             self.stored.begun_at.get_or_insert(now);
         }
@@ -267,7 +288,7 @@ impl Step {
 
     /// Notes that the step's work begins.
     pub(super) fn begin(&mut self, effect: Effect) {
-        // A name clash in an earlier attempt concerned a result that was never saved.
+        // An earlier attempt may have voided this step before it had a result. That does not concern the new result.
         if !self.has_begun() {
             self.stored.is_void = false;
         }
@@ -374,9 +395,10 @@ impl Step {
         }
     }
 
-    /// Notes that the first `statements` statements for the receipt can no longer commit.
+    /// Ends the doubt about the transaction, after the engine has made sure that its first `statements` tries can no
+    /// longer commit.
     pub(super) fn rule_out_commit(&mut self, statements: usize) {
-        // A repeat may have created a further statement, which can have the new fencing token and still commit.
+        // The handler may have repeated the transaction in the meantime, and that newer try can still commit.
         if !self.is_finished() && self.receipt_statements == statements {
             self.commit = Commit::Declined;
         }
@@ -411,7 +433,8 @@ impl Step {
         }
     }
 
-    /// Forgets that this attempt has called the step, if that call has returned an error.
+    /// Forgets that this attempt has called the step, if that call has returned an error. This is for a step that
+    /// another run has finished since, so that this attempt has yet to see its result.
     pub(super) fn forget_failed_call(&mut self) {
         if self.work == Work::Returned && self.visit == Visit::Called {
             self.visit = Visit::Unseen;
@@ -422,7 +445,7 @@ impl Step {
     /// Combines an unfinished step with its version in the store, except for the result. May take `within` out of
     /// `other`.
     pub(super) fn merge_details(&mut self, other: &mut StoredStep) {
-        // The step is known to have had no side effect only if both versions say so.
+        // `Flag::Receipt` says that an unfinished step has had no side effect. That holds only if both versions say so.
         let is_atomic = self.has_flag(Flag::Receipt) && other.flags.has(Flag::Receipt);
         self.stored.flags.add_all(other.flags);
         if !is_atomic {

@@ -1,9 +1,18 @@
-//! The journal's [steps](../../../ARCHITECTURE.md#glossary) in the order in which they began.
+//! The named calls (*steps*) that all attempts of one handler have made, in the order in which they began.
 //!
-//! Steps are never removed, so the rest of the journal refers to a step by its index in the [`Table`].
+//! Steps are never removed, so the rest of the journal refers to a step by its index in the [`Table`]. A finished step
+//! also has an *order*, which is its position in the order of finishing.
 //!
-//! Each write of a run contains all its steps. To avoid encoding them repeatedly in a long loop, the table caches the
-//! encoded list, and encodes again only from the first step that was borrowed mutably.
+//! A loop can have many steps, so the table keeps some derived data instead of searching for it:
+//!
+//! * The totals of the results. Change a result only through [`Table::set_result`] or
+//!   [`Table::drop_largest_unsaved_result`], or they become wrong.
+//! * The encoded list of steps, which each write to the store contains in full. It is encoded again only from the first
+//!   step that may have changed. So borrow a step mutably only through `self[index]` or [`Table::iter_mut`], which
+//!   invalidate the cache, and never through the field `steps`.
+//!
+//! An attempt *replays* a step by calling it again. It may omit *items*, which are the steps in a loop. A step's
+//! *intent* is the entry that the store gets before the step starts. A *decision* is a step that only saves a value.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -28,7 +37,7 @@ pub(super) struct Table {
     indices_by_name: HashMap<String, usize>,
     /// The steps of other runs that are not items, and that this attempt is therefore expected to replay.
     expected: BTreeSet<usize>,
-    /// The steps whose intent is in neither the record's step list nor a receipt.
+    /// The steps whose intent the store does not have yet.
     unrecorded: BTreeSet<usize>,
     finished_count: usize,
     /// The highest number in the order of finishing.
@@ -36,7 +45,8 @@ pub(super) struct Table {
     /// The size of all results in bytes.
     results_size: usize,
     cached_list: List,
-    /// For each step up to the first that may have changed since `cached_list` was encoded, whether it is in that list.
+    /// For each step, whether it is in `cached_list`. This vector ends before the first step that may have changed
+    /// since that list was encoded, so truncating it invalidates the cache.
     is_in_cached_list: Vec<bool>,
 }
 
@@ -74,12 +84,12 @@ impl Table {
     }
 
     pub(super) fn get_or_add(&mut self, name: &str) -> &mut Step {
-        let index = self.add(name);
+        let index = self.index_or_add(name);
         &mut self[index]
     }
 
     /// Adds a step with this name unless the table already has one, and returns its index.
-    pub(super) fn add(&mut self, name: &str) -> usize {
+    pub(super) fn index_or_add(&mut self, name: &str) -> usize {
         if let Some(index) = self.index_of(name) {
             return index;
         }
@@ -91,7 +101,7 @@ impl Table {
         index
     }
 
-    /// Returns the indices of the steps that enclose a step, from the inside out.
+    /// Returns the indices of the steps inside whose closures a step was called, from the inside out.
     pub(super) fn enclosing(&self, index: usize) -> impl Iterator<Item = usize> {
         self.step_and_enclosing(index).skip(1)
     }
@@ -119,10 +129,13 @@ impl Table {
     }
 
     /// Marks the steps that started and finished while the replayed step `outer` was running as [`Visit::Covered`].
+    ///
+    /// The closure of `outer` does not run again. It may have called these steps, so this attempt may never reach them.
     pub(super) fn cover_steps_during(&mut self, outer: usize) {
         let step = &self.steps[outer];
         let Some(outer_order) = step.stored().order else { return };
-        // If the step failed first and finished later, the steps in between were not inside it.
+        // A step that failed first and finished later was not running all that time, so the steps in between were not
+        // inside it. The same goes for a decision, which can be listed without its result at first.
         if step.has_begun() || step.has_flag(Flag::Tolerated) || step.is_decision() {
             return;
         }
@@ -140,7 +153,7 @@ impl Table {
 
 /// The steps whose intent the store does not have yet.
 impl Table {
-    /// Returns whether the table has this step, and neither the record's step list nor a receipt has its intent.
+    /// Returns whether the table has this step, and the store lacks its intent.
     pub(super) fn is_unrecorded(&self, name: &str) -> bool {
         self.index_of(name).is_some_and(|index| self.unrecorded.contains(&index))
     }
@@ -208,14 +221,16 @@ impl Table {
         true
     }
 
-    /// Returns the encoded list of the steps that `is_listed` accepts.
-    pub(super) fn list(&mut self, is_listed: impl Fn(&Step) -> bool) -> &List {
+    /// Brings the cached list up to date, so that it has the steps that `is_listed` accepts, and returns it.
+    pub(super) fn update_list(&mut self, is_listed: impl Fn(&Step) -> bool) -> &List {
+        // Keep the cached entries up to the first step that has changed, or that `is_listed` now judges differently.
         let cached = self.steps.iter().zip(&self.is_in_cached_list);
         let unchanged = cached.take_while(|&(step, &was_listed)| is_listed(step) == was_listed).count();
         self.is_in_cached_list.truncate(unchanged);
         let reusable_entries = self.is_in_cached_list.iter().filter(|&&was_listed| was_listed).count();
         self.cached_list.truncate(reusable_entries);
 
+        // Encode the rest again.
         for step in &self.steps[unchanged..] {
             let is_in_list = is_listed(step);
             self.is_in_cached_list.push(is_in_list);
@@ -235,6 +250,7 @@ impl Table {
 /// Returns a decision without its result, as the step list shows it until something depends on it.
 fn as_unfinished_decision(decision: &StoredStep) -> StoredStep {
     let mut unfinished = StoredStep { within: decision.within.clone(), ..StoredStep::begun(&decision.name) };
+    // This flag says that a step has had no side effect unless it has finished.
     unfinished.flags.add(Flag::Receipt);
     unfinished
 }
@@ -266,7 +282,7 @@ mod tests {
         for _ in 0..200 {
             let mut table = Table::default();
             for round in 0..30 {
-                table.add(&format!("step \"{round}\""));
+                table.index_or_add(&format!("step \"{round}\""));
                 let step = &mut table[rng.usize(..=round)];
                 match rng.u8(..5) {
                     0 => step.set_result(round, Some("[1,\n2]".to_owned())),
@@ -283,7 +299,7 @@ mod tests {
                 let lists_all = rng.bool();
                 let is_listed = |step: &Step| lists_all || step.saved() != Saved::InReceipt;
                 let anew = encode(table.iter().filter(|step| is_listed(step)).map(Step::stored), None);
-                assert_eq!(table.list(is_listed).encode(None, None), anew);
+                assert_eq!(table.update_list(is_listed).encode(None, None), anew);
                 assert_eq!(decode(&anew).unwrap().len(), table.iter().filter(|step| is_listed(step)).count());
             }
         }

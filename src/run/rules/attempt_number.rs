@@ -1,6 +1,8 @@
-//! The number of an attempt, which the store assigns when a claim acquires its record.
+//! Counts how often the handler has been started for one idempotency key.
 //!
-//! A caller has no number before that. A duplicate never gets one, and neither does a caller whose claims all fail.
+//! A request *claims* its key in the store before it runs the handler. If the claim succeeds, the store replies with
+//! the attempt number: 1 for a new key, 2 after one crash, and so on. A request has no number before that reply. A
+//! duplicate that only gets the stored response never has one, and neither does a request whose claims all fail.
 
 use std::num::NonZeroU32;
 
@@ -14,7 +16,7 @@ pub(crate) enum AttemptNumber {
 }
 
 impl AttemptNumber {
-    /// Wraps the number in the store's reply to a claim.
+    /// Wraps the number in the store's reply to a claim. Stores count from 1, so 0 becomes `Unassigned`.
     pub(in crate::run) fn from_store(number: u32) -> Self {
         NonZeroU32::new(number).map_or(Self::Unassigned, Self::Assigned)
     }

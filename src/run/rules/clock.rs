@@ -1,7 +1,10 @@
-//! The wall clock, by which instances agree on the age of a [step](../../../ARCHITECTURE.md#glossary).
+//! The wall clock, by which instances agree on how long ago a call to another service was first sent.
 //!
-//! Leases and expiry use the store's clock instead, but not every store knows a record's age. For steps, the store's
-//! clock only sets a lower bound: a step is at least as old as the time for which its record has been abandoned.
+//! A payment gateway remembers an idempotency key only for a while, so the engine does not repeat a charge that is too
+//! old. The instance that sent the charge may have died, so the time is stored as milliseconds since 1970.
+//!
+//! Leases and expiry use the store's clock instead. That clock cannot serve here, because not every store knows the age
+//! of a record.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -11,7 +14,8 @@ pub(crate) fn now() -> u64 {
     let tokio_now = tokio::time::Instant::now().into_std();
     let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
 
-    // A duration cannot be negative, so at most one of these two is above zero.
+    // Shift the wall clock by the difference between Tokio's clock and the real one. A `Duration` cannot be negative,
+    // so each direction has its own value, and at most one of them is above zero.
     let tokio_ahead_by = tokio_now.saturating_duration_since(real_now);
     let tokio_behind_by = real_now.saturating_duration_since(tokio_now);
     whole_millis((since_epoch + tokio_ahead_by).saturating_sub(tokio_behind_by))

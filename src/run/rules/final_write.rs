@@ -1,169 +1,43 @@
-//! Decides how a run ends: which [final write](../../../ARCHITECTURE.md#the-map) it sends, and what its client gets.
+//! Decides what happens to a handler's response: whether it is stored for retries, and whether the client sees it.
 //!
-//! A response takes three steps from the handler to the client:
+//! A handler charges a card, and the gateway times out. The handler mistakes that for a decline, and responds with 402.
+//! Storing the 402 would be wrong, because the card may be charged, and nothing would ever book that charge. Sending it
+//! would be wrong too, because the client would pay again with a new key. So the client gets the retryable 503
+//! `not-committed` instead, and its retry finishes the payment. All rules here follow from these two principles:
 //!
-//! 1. The front end asks for a [`FinalWrite`] in a [`WorkReport`]. For HTTP, `layer::response::classify` derives it
-//!    from the response's `Outcome`: `Done` asks to complete the record, `NothingDone` to release it, and `Interrupted`
-//!    to abandon it.
-//! 2. [`choose_conclusion`] checks that request against the [`RunFacts`], which say what the work has really done. It
-//!    may choose another write, and may replace the response.
-//! 3. `lifecycle::end` sends the write, and returns it to the front end, which then responds.
+//! 1. A stored response is final, so it must not ignore a side effect.
+//! 2. A client must not get a final answer that a later attempt may contradict. That attempt may be a retry, or a
+//!    *recovery*, which is a background function that finishes interrupted work.
 //!
-//! | a resumable handler responds with | after                      | it asks to | the write | the client gets     |
-//! | --------------------------------- | -------------------------- | ---------- | --------- | ------------------- |
-//! | 503                               | no step                    | release    | release   | that 503            |
-//! | 503                               | a charge                   | abandon    | abandon   | that 503            |
-//! | 402                               | a charge that was declined | complete   | complete  | that 402            |
-//! | 402                               | a charge that timed out    | complete   | abandon   | 503 `not-committed` |
+//! [`choose_conclusion`] compares what the handler asks for (a [`WorkReport`]) with what it has really done (the
+//! [`RunFacts`]). It chooses one of three writes for the *record*, which is the key's entry in the store:
 //!
-//! The last row shows the two principles behind the rules. A stored response is final, so it must not ignore a side
-//! effect, or nothing would ever book that charge. And a client must not get a final answer that a later attempt may
-//! contradict, or it would pay again with a new key while a recovery finishes the first payment.
+//! * *Complete* stores the response.
+//! * *Release* deletes the record, so a retry counts as the first request.
+//! * *Abandon* keeps the record without a response, so the next attempt can see what has happened.
 //!
-//! The rules are pure: they use no clock and no store.
+//! The engine sees only the side effects of *steps* (named calls to other services) and *commits* (named database
+//! transactions). A *resumable* handler promises to have no others, and a *plain* handler does not. That gives three
+//! cases, each with its own function. These are their usual results:
+//!
+//! | the handler asks to      | plain                    | resumable, with side effects | resumable, without |
+//! | ------------------------ | ------------------------ | ---------------------------- | ------------------ |
+//! | complete, and is trusted | complete                 | complete                     | complete           |
+//! | complete, but is not     | abandon                  | abandon                      | release            |
+//! | release                  | release, if that is safe | abandon                      | release            |
+//! | abandon                  | abandon                  | abandon                      | abandon            |
+//!
+//! [`may_store`] decides whether a response is trusted. To *withhold* a response means to send the 503 in its place.
+//!
+//! These rules use no clock and no store. `lifecycle::end` sends the write, and `tests` tries each combination of
+//! facts.
 
+mod facts;
+mod report;
+
+pub(in crate::run) use self::facts::{Effects, EndsWith, ModeFacts, ReleaseLoss, Restriction, RunFacts, StepHistory};
+pub(crate) use self::report::{FinalWrite, ResponseKind, WorkReport};
 use crate::response::StoredResponse;
-
-/// How a front end asks for a run to end, based on the work's response.
-#[derive(Debug)]
-pub(crate) struct WorkReport {
-    /// The write that the work asks for. [`choose_conclusion`] may choose another one.
-    pub(crate) final_write: FinalWrite,
-    pub(crate) response_kind: ResponseKind,
-    /// Whether the work's writes in the run's transaction should commit.
-    pub(crate) commits_transaction: bool,
-    /// Whether the response's body is still being produced. If a transaction commits now, it completes the record.
-    /// Otherwise the run continues, and a second report follows at the end of the stream.
-    pub(crate) is_streaming: bool,
-}
-
-/// The write that ends a run.
-#[derive(Debug, Clone)]
-pub(crate) enum FinalWrite {
-    /// Stores the response, which all retries then get.
-    Complete(StoredResponse),
-    /// Deletes the record because nothing has happened, so a retry runs as attempt 1.
-    Release,
-    /// Keeps the record without a response, because this attempt or an earlier one may have had a side effect.
-    Abandon,
-}
-
-/// What a client concludes from a response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ResponseKind {
-    /// The work is done.
-    Success,
-    /// The work has failed for good, and has said so itself, as a handler does with `Outcome::Done`.
-    ///
-    /// Any response of a `recover` function or of an `OnAbandoned::ask` callback has this kind, even a success.
-    ExplicitError,
-    /// The work has failed for good, judging by the status alone.
-    NonRetryableError,
-    /// The work has failed, and the client should retry with the same key.
-    RetryableError,
-    /// There is no response, because the work has panicked, timed out or broken off.
-    NoResponse,
-}
-
-/// What the engine knows about a run when its work has ended. `lifecycle::conclusion` collects these facts.
-#[derive(Debug, Clone, Copy)]
-pub(in crate::run) struct RunFacts {
-    pub(in crate::run) mode: ModeFacts,
-    pub(in crate::run) effects: Effects,
-    /// The strongest restriction among the unresolved steps.
-    pub(in crate::run) restriction: Restriction,
-    pub(in crate::run) history: StepHistory,
-    /// Whether the run's transaction may have uncommitted writes.
-    pub(in crate::run) has_pending_writes: bool,
-    /// Whether another run may have started steps that this run was unable to read.
-    pub(in crate::run) may_have_unseen_steps: bool,
-}
-
-/// A run's mode, with the facts that matter only in that mode.
-#[derive(Debug, Clone, Copy)]
-pub(in crate::run) enum ModeFacts {
-    /// Any code may have had a side effect.
-    Plain(ReleaseLoss),
-    /// Only steps and commits can have had a side effect.
-    Resumable {
-        /// Whether an abandoned record would block retries until an operator or a callback decides.
-        abandoning_blocks_key: bool,
-        /// Whether a task of the handler has ended a call after the handler had chosen its response.
-        has_late_call: bool,
-    },
-}
-
-/// What the next run would lose if a plain run released its key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::run) enum ReleaseLoss {
-    Nothing,
-    /// The key that an unresolved step has sent to its service. That key derives from a keyed fingerprint, which the
-    /// retry would compute anew, perhaps after a rotation of the encryption keys.
-    StepKey,
-    /// The only trace of the interrupted runs before this one.
-    EarlierRuns,
-}
-
-/// What the engine knows about a run's side effects.
-///
-/// The variants are ordered from harmless to worst, and a run has the worst one that applies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::run) enum Effects {
-    /// The engine knows of no side effect.
-    None,
-    /// A step has finished, or another run has owned the record.
-    Finished,
-    /// A step was cancelled or is still running, or a nested run has failed.
-    StepInDoubt,
-    /// The engine or the store has made a step or the transaction fail. An error from the work may only reflect that
-    /// failure, so it does not count as a business error.
-    Failed,
-    /// A commit may have succeeded without the work knowing it.
-    CommitInDoubt,
-    /// The work has used a transaction where a rollback would not undo what depends on it.
-    Misused,
-}
-
-/// Whether an attempt ends with an error, on which an unresolved step may put a stronger [`Restriction`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::run) enum EndsWith {
-    Success,
-    Error,
-}
-
-/// What an unresolved step forbids the current attempt to do.
-///
-/// The variants are ordered from weakest to strongest, and each includes those before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::run) enum Restriction {
-    /// Any response may be stored.
-    None,
-    /// Storing a response logs a warning, because the step may have had a side effect.
-    WarnOnly,
-    /// An error is stored only if it is an [explicit error](ResponseKind::ExplicitError).
-    BlocksErrors,
-    /// The writes in the attempt's transaction do not commit.
-    BlocksCommits,
-    /// No response is stored.
-    BlocksAll,
-}
-
-/// What the steps and commits of all attempts amount to, and how much of that the record shows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::run) enum StepHistory {
-    /// No step can have had a side effect, no commit is known to have succeeded, and the record shows neither.
-    Empty,
-    /// No call was sent, but the record may have the intent of one. Until the final write, the recovery scan would take
-    /// the work for partially completed.
-    IntentOnly,
-    /// A step or a commit may have had a side effect.
-    HalfDone,
-    /// A step or a commit may have had a side effect, and the record lacks a decision or a business error of this
-    /// attempt. The next attempt may therefore take another path.
-    HalfDoneWithUnsavedChoice,
-    /// Resumable work has not read the steps of its earlier attempts, so it has to assume that they had side effects.
-    Unread,
-}
 
 /// How a run ends.
 #[derive(Debug)]
@@ -185,39 +59,42 @@ pub(in crate::run) enum ClientResponse {
 
 /// Chooses the final write of a run, and the response for its client.
 pub(in crate::run) fn choose_conclusion(report: WorkReport, mut facts: RunFacts) -> Conclusion {
-    // A step that this run has not seen is an unresolved step.
+    // Another attempt may have started a charge that this one knows nothing about. So this attempt may store no
+    // accidental error, and its transaction may not commit.
     if facts.may_have_unseen_steps {
         facts.restriction = facts.restriction.max(Restriction::BlocksCommits);
     }
 
     let kind = report.response_kind;
-    let may_have_effects = facts.history.is_half_done() || facts.effects >= Effects::CommitInDoubt;
+    let may_have_effects = facts.history.is_half_done() || facts.effects.is_transaction_unreliable();
     let mut conclusion = match facts.mode {
         ModeFacts::Plain(release_loss) => conclude_plain(report, facts, release_loss),
         ModeFacts::Resumable { .. } if may_have_effects => conclude_resumable_with_effects(report, facts),
         ModeFacts::Resumable { .. } => conclude_resumable_without_effects(report, facts),
     };
 
+    // The write can still fail. If the response would then be unreliable, the client has to wait for the confirmation.
     if conclusion.client_response == ClientResponse::Original && recovery_could_contradict(kind, facts) {
         conclusion.client_response = ClientResponse::OriginalIfSaved;
     }
     conclusion
 }
 
-/// Ends a run in plain mode, where any code may have had a side effect that the engine cannot see.
+/// Ends a plain handler's run. Any of its code may have had a side effect that the engine cannot see.
 ///
 /// A rerun would repeat that side effect. So this trusts the response wherever it can, and never releases a key unless
-/// the work asks for that.
+/// the handler asks for that.
 fn conclude_plain(report: WorkReport, facts: RunFacts, release_loss: ReleaseLoss) -> Conclusion {
     let kind = report.response_kind;
     let may_store = may_store(&report, facts);
     let is_release_safe = match release_loss {
         ReleaseLoss::Nothing => true,
-        // Only after a retryable error does a retry follow, which would call the step again under another key.
+        // A step's outcome is unknown. After a release, a retry could send that step with a different idempotency key,
+        // and charge twice. But a retry follows only after a retryable error.
         ReleaseLoss::StepKey => kind != ResponseKind::RetryableError,
         ReleaseLoss::EarlierRuns => false,
     };
-    // A recovery or another retry may still do what an error says was not done.
+    // A recovery or another retry may still finish the work. A final error would wrongly say that it was not done.
     let work_may_continue = facts.history.is_half_done() || facts.may_have_unseen_steps;
 
     match report.final_write {
@@ -226,8 +103,10 @@ fn conclude_plain(report: WorkReport, facts: RunFacts, release_loss: ReleaseLoss
         FinalWrite::Release if is_release_safe && facts.effects == Effects::None => {
             Conclusion::release(withhold_if_steps_unseen(kind, facts))
         }
-        // The work may be wrong about its own transaction, so not even a success is reliable.
-        FinalWrite::Release if facts.effects >= Effects::CommitInDoubt => Conclusion::abandon(withhold_if_final(kind)),
+        // The handler may be wrong about whether its transaction has committed, so even a success is withheld.
+        FinalWrite::Release if facts.effects.is_transaction_unreliable() => {
+            Conclusion::abandon(withhold_if_final(kind))
+        }
         FinalWrite::Release | FinalWrite::Abandon if work_may_continue => {
             Conclusion::abandon(withhold_if_final_error(kind))
         }
@@ -235,10 +114,10 @@ fn conclude_plain(report: WorkReport, facts: RunFacts, release_loss: ReleaseLoss
     }
 }
 
-/// Ends resumable work that may have had a side effect.
+/// Ends the run of a resumable handler that may have had a side effect.
 ///
-/// The key is never released, because that would delete the steps. A doubtful response can safely be discarded, because
-/// a retry repeats no side effect.
+/// The key is never released, because that would delete the saved steps, and a retry would repeat them. A doubtful
+/// response can safely be discarded, because a retry gets the saved results, and so repeats no side effect.
 fn conclude_resumable_with_effects(report: WorkReport, facts: RunFacts) -> Conclusion {
     let kind = report.response_kind;
     let may_store = may_store(&report, facts);
@@ -246,9 +125,12 @@ fn conclude_resumable_with_effects(report: WorkReport, facts: RunFacts) -> Concl
     match report.final_write {
         FinalWrite::Complete(response) if may_store => Conclusion::complete(response),
         FinalWrite::Complete(_) => Conclusion::abandon(withhold_if_final(kind)),
-        // The work may be wrong about its own transaction, so not even a success is reliable.
-        FinalWrite::Release if facts.effects >= Effects::CommitInDoubt => Conclusion::abandon(withhold_if_final(kind)),
-        // A success is sent, because the handler itself has declared that the work is unfinished.
+        // The handler may be wrong about whether its transaction has committed, so even a success is withheld.
+        FinalWrite::Release if facts.effects.is_transaction_unreliable() => {
+            Conclusion::abandon(withhold_if_final(kind))
+        }
+        // A retry or a recovery will continue the work, so a final error is withheld. A success is sent, because the
+        // handler itself has asked not to store it.
         FinalWrite::Release | FinalWrite::Abandon => Conclusion::abandon(withhold_if_final_error(kind)),
     }
 }
@@ -259,37 +141,43 @@ fn conclude_resumable_without_effects(report: WorkReport, facts: RunFacts) -> Co
     let may_store = may_store(&report, facts);
     let client_response = withhold_if_steps_unseen(kind, facts);
 
-    // In these two cases the handler has not asked for `Outcome::Interrupted`, so there is no reason to block the key.
+    // A handler can ask on purpose to abandon its record, which is respected. In the next two cases it has not chosen
+    // that: the engine has failed one of its calls, or it has panicked or timed out. Nothing has happened, so the key
+    // is released.
     let engine_caused_failure = facts.effects == Effects::Failed;
     let crash_would_block_key = kind == ResponseKind::NoResponse && facts.mode.abandoning_blocks_key();
 
     match report.final_write {
         FinalWrite::Complete(response) if may_store => Conclusion::complete(response),
-        FinalWrite::Complete(response) => conclude_after_failed_call(response, kind, facts),
+        FinalWrite::Complete(response) => conclude_distrusted_response(response, kind, facts),
         FinalWrite::Release => Conclusion::release(client_response),
         FinalWrite::Abandon if engine_caused_failure || crash_would_block_key => Conclusion::release(client_response),
         FinalWrite::Abandon => Conclusion::abandon(client_response),
     }
 }
 
-/// Ends resumable work without side effects, whose response [`may_store`] has turned down.
-fn conclude_after_failed_call(response: StoredResponse, kind: ResponseKind, facts: RunFacts) -> Conclusion {
-    // The work knows all there is to know if only its own code has failed: a decision, a commit, or a step that has
-    // sent nothing.
-    let is_own_failure = facts.effects == Effects::None && !facts.has_pending_writes && !facts.may_have_unseen_steps;
-    if is_own_failure && kind != ResponseKind::Success {
+/// Ends the run of a resumable handler that has had no side effect, and whose response [`may_store`] does not trust.
+///
+/// Typically one of its calls has failed, and it has responded anyway.
+fn conclude_distrusted_response(response: StoredResponse, kind: ResponseKind, facts: RunFacts) -> Conclusion {
+    // Only the handler's own code has failed, such as a transaction that was rolled back. The handler then knows all
+    // that the engine knows, so its error can be stored after all.
+    let handler_knows_outcome =
+        facts.effects == Effects::None && !facts.has_pending_writes && !facts.may_have_unseen_steps;
+    if handler_knows_outcome && kind != ResponseKind::Success {
         return Conclusion::complete(response);
     }
 
-    // The handler cannot have seen a late call fail, such as the bill of a stream. After the handler's success, the
-    // client would never retry that call.
+    // A call has ended after the handler chose its response. For example, the handler returns a streaming 200, and the
+    // task that produces the stream then fails to commit the charge for it. The handler cannot have seen that failure.
+    // A client that got the 200 would never retry, so the charge would be lost.
     if facts.mode.has_late_call() {
         return Conclusion::release(ClientResponse::NotCommitted);
     }
 
-    if is_own_failure {
-        // The handler has seen the failure, so its success is sent. But that success may be an error in disguise, so
-        // retries do not get it.
+    if handler_knows_outcome {
+        // The handler has seen the failure and still reports a success, so its client gets that response. But it may be
+        // an error with a success status, so it is not stored for retries.
         Conclusion::release(ClientResponse::Original)
     } else {
         Conclusion::release(withhold_if_final(kind))
@@ -297,6 +185,17 @@ fn conclude_after_failed_call(response: StoredResponse, kind: ResponseKind, fact
 }
 
 /// Returns whether the response can be trusted as the final result of the work.
+///
+/// The more deliberate a response is, the more trouble it may follow:
+///
+/// | the run's [`Effects`]      | plain success | resumable success, or explicit error | any other error |
+/// | -------------------------- | ------------- | ------------------------------------ | --------------- |
+/// | `None`, `Finished`         | trusted       | trusted                              | trusted         |
+/// | `StepInDoubt`              | trusted       | trusted                              | no              |
+/// | `Failed`                   | trusted       | no                                   | no              |
+/// | `CommitInDoubt`, `Misused` | no            | no                                   | no              |
+///
+/// In addition, no step's [`Restriction`] may forbid the response.
 fn may_store(report: &WorkReport, facts: RunFacts) -> bool {
     let worst_tolerated = match (report.response_kind, facts.mode) {
         // A plain handler that ignores a failed step and reports a success has done its work. Discarding its response
@@ -307,7 +206,21 @@ fn may_store(report: &WorkReport, facts: RunFacts) -> bool {
             Effects::Finished
         }
     };
-    facts.effects <= worst_tolerated && !report.is_blocked_by_step(facts)
+    facts.effects.is_no_worse_than(worst_tolerated) && !report.is_blocked_by_step(facts)
+}
+
+impl WorkReport {
+    /// Returns whether the response must not be stored because of a step whose outcome the handler has not dealt with.
+    pub(in crate::run) fn is_blocked_by_step(&self, facts: RunFacts) -> bool {
+        let is_implicit_error = !self.response_kind.is_deliberate();
+        let would_commit_writes = self.commits_transaction && facts.has_pending_writes;
+        match facts.restriction {
+            Restriction::None | Restriction::WarnOnly => false,
+            Restriction::BlocksErrors => is_implicit_error,
+            Restriction::BlocksCommits => is_implicit_error || would_commit_writes,
+            Restriction::BlocksAll => true,
+        }
+    }
 }
 
 /// Returns whether losing the final write could make a recovery contradict the response.
@@ -321,9 +234,12 @@ fn recovery_could_contradict(kind: ResponseKind, facts: RunFacts) -> bool {
     match (facts.history, facts.mode) {
         // As far as this run knows, the record shows nothing that would start a recovery.
         (StepHistory::Empty | StepHistory::Unread, _) => false,
+        // The record shows a step, so a recovery may finish the work. That would contradict an error, but not a
+        // success.
         (_, ModeFacts::Plain(_)) => kind != ResponseKind::Success,
         // The recovery arrives at the same response, because the record has everything that the response rests on.
         (StepHistory::HalfDone, ModeFacts::Resumable { .. }) => false,
+        // The record lacks something that the response rests on, so a recovery may take another path.
         (StepHistory::IntentOnly | StepHistory::HalfDoneWithUnsavedChoice, ModeFacts::Resumable { .. }) => true,
     }
 }
@@ -343,95 +259,6 @@ fn withhold_if_final_error(kind: ResponseKind) -> ClientResponse {
 /// A final error says that nothing was done, which is only certain if no other run can have started a step.
 fn withhold_if_steps_unseen(kind: ResponseKind, facts: RunFacts) -> ClientResponse {
     if facts.may_have_unseen_steps { withhold_if_final_error(kind) } else { ClientResponse::Original }
-}
-
-impl WorkReport {
-    /// Creates the report for a response that is not streaming. Only a stored success commits the transaction.
-    pub(crate) fn new(final_write: FinalWrite, response_kind: ResponseKind) -> Self {
-        let commits_transaction = response_kind == ResponseKind::Success && final_write.stores_response();
-        Self { final_write, response_kind, commits_transaction, is_streaming: false }
-    }
-
-    /// Creates the report for work that has no response, and may have had side effects.
-    pub(crate) fn interrupted() -> Self {
-        Self::new(FinalWrite::Abandon, ResponseKind::NoResponse)
-    }
-
-    /// Creates the report for work that has done nothing, and whose client should retry.
-    pub(crate) fn nothing_done() -> Self {
-        Self::new(FinalWrite::Release, ResponseKind::RetryableError)
-    }
-
-    /// Returns whether the work asks to close its key with a response that the client will rely on.
-    pub(in crate::run) fn is_conclusive(&self) -> bool {
-        self.response_kind.looks_final() && !matches!(self.final_write, FinalWrite::Abandon)
-    }
-
-    /// Returns whether the work asks to store a response with an error status.
-    pub(in crate::run) fn stores_error(&self) -> bool {
-        matches!(&self.final_write, FinalWrite::Complete(response) if response.status().as_u16() >= 400)
-    }
-
-    /// Returns whether an unresolved step keeps the response from being stored.
-    pub(in crate::run) fn is_blocked_by_step(&self, facts: RunFacts) -> bool {
-        let is_implicit_error = !self.response_kind.is_deliberate();
-        let would_commit_writes = self.commits_transaction && facts.has_pending_writes;
-        match facts.restriction {
-            Restriction::None | Restriction::WarnOnly => false,
-            Restriction::BlocksErrors => is_implicit_error,
-            Restriction::BlocksCommits => is_implicit_error || would_commit_writes,
-            Restriction::BlocksAll => true,
-        }
-    }
-}
-
-impl FinalWrite {
-    pub(crate) fn stores_response(&self) -> bool {
-        matches!(self, Self::Complete(_))
-    }
-
-    /// Drops the response's headers and body. The record still prevents a second run, but retries get `not-replayable`.
-    pub(in crate::run) fn keep_status_only(&mut self) {
-        if let Self::Complete(response) = self {
-            *response = StoredResponse::not_replayable(response.status());
-        }
-    }
-}
-
-impl ResponseKind {
-    /// Returns whether the client will stop retrying after this response.
-    pub(in crate::run) fn looks_final(self) -> bool {
-        match self {
-            Self::Success | Self::ExplicitError | Self::NonRetryableError => true,
-            Self::RetryableError | Self::NoResponse => false,
-        }
-    }
-
-    /// Returns whether the handler clearly meant this response to be the result of its work. Any other error may have
-    /// been propagated with `?` from the middle of the work.
-    pub(crate) fn is_deliberate(self) -> bool {
-        matches!(self, Self::Success | Self::ExplicitError)
-    }
-}
-
-impl ModeFacts {
-    fn abandoning_blocks_key(self) -> bool {
-        matches!(self, Self::Resumable { abandoning_blocks_key: true, .. })
-    }
-
-    pub(in crate::run) fn has_late_call(self) -> bool {
-        matches!(self, Self::Resumable { has_late_call: true, .. })
-    }
-}
-
-impl StepHistory {
-    /// Returns whether the work has to be treated as partially completed.
-    pub(in crate::run) fn is_half_done(self) -> bool {
-        match self {
-            Self::Empty | Self::IntentOnly => false,
-            Self::HalfDone | Self::HalfDoneWithUnsavedChoice | Self::Unread => true,
-        }
-    }
 }
 
 impl Conclusion {
