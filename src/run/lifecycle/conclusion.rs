@@ -1,8 +1,18 @@
-//! Collects the facts about a run whose work has ended, and moves the run to its last stage.
+//! Gathers the facts that decide whether the response of a finished handler may be stored.
 //!
-//! `end` calls [`conclude`] just before the [final write](../../../ARCHITECTURE.md#the-map). The decision itself is the
-//! pure function [`choose_conclusion`]. This module feeds it from the run's state, and applies its result to that state
-//! under the same hold of the lock, so that no step can start in between.
+//! A handler asks to store "402 declined". But its call to the payment gateway has timed out, so the card may have been
+//! charged. A stored response is final, so the charge would never be booked. The handler's request, its [`WorkReport`],
+//! is therefore checked against what has really happened, the [`RunFacts`].
+//!
+//! The pure function [`choose_conclusion`] makes that decision. [`conclude`] collects the facts for it, and applies the
+//! result to the state of the *run*, which is this execution of the handler. It holds the run's lock throughout, so
+//! that no further call can start in between.
+//!
+//! * A *step* is a recorded call to another service, and the *journal* lists the steps of all attempts. A step is
+//!   *unresolved* if it has no result, or if an earlier attempt started it and this one has not come back to it.
+//! * In *resumable* mode, all side effects are in the journal. In *plain* mode, any code may have had one.
+//! * A run ends in one of three ways: it *completes* its record with the response, *releases* (deletes) it because
+//!   nothing has happened, or *abandons* it to the next attempt.
 
 use super::step_warnings::StepAudit;
 use crate::{
@@ -40,7 +50,8 @@ pub(in crate::run) fn conclude(run: &RunContext, mut report: WorkReport, store_f
     if let Some(journal) = state.journal_mut() {
         close_nested_runs(journal, response_kind);
     }
-    // No handler has run, but middleware between the layers may have dropped the `Outcome` that says so.
+    // An inner idempotency layer has rejected the request, so no handler has run. The report may not say so, because
+    // middleware between the two layers can replace the response.
     if state.work.is_rejected_by_inner_layer() {
         report = WorkReport { is_streaming, ..WorkReport::nothing_done() };
     }
@@ -48,6 +59,7 @@ pub(in crate::run) fn conclude(run: &RunContext, mut report: WorkReport, store_f
     let journal = state.journal();
     let ends_with = if report.stores_error() { EndsWith::Error } else { EndsWith::Success };
     let unresolved = journal.and_then(|journal| journal.restriction(ends_with));
+    // `Effects` is ordered from harmless to worst, so `max` picks the worse one.
     let facts = RunFacts {
         mode: mode_facts(run, &state),
         effects: step_effects(&state).max(transaction_effects),
@@ -67,14 +79,14 @@ pub(in crate::run) fn conclude(run: &RunContext, mut report: WorkReport, store_f
         observe::left_unresolved(step.name());
     }
 
-    state.ownership.prepare_for(&conclusion.final_write);
-    // The work of a stream goes on, and only ends with the second report.
+    state.ownership.enter_stage_for(&conclusion.final_write);
+    // While a response body is streaming, the work goes on. This function is called again when the body has ended.
     let keeps_streaming = is_streaming && conclusion.final_write.stores_response();
     if !keeps_streaming {
-        state.work.note_end(response_kind, &conclusion.final_write);
+        state.work.set_ended(response_kind, &conclusion.final_write);
     }
 
-    // A subscriber is the user's code, which must not run under the lock.
+    // Logging calls the user's `tracing` subscriber, which must not run under the lock.
     drop(state);
     for warning in &warnings {
         run.engine.warnings.emit(&warning.event(&run.id));
@@ -82,7 +94,10 @@ pub(in crate::run) fn conclude(run: &RunContext, mut report: WorkReport, store_f
     conclusion
 }
 
-/// Tells the journal what the work's response means for its nested runs.
+/// Tells the journal what the work's response means for its nested runs, which are the `Once` calls inside the work.
+///
+/// A final error of the work confirms that their errors are final too. And a nested run in a spawned task may still
+/// start after the work has ended, which the journal has to allow for if a retry follows.
 fn close_nested_runs(journal: &mut Journal, response_kind: ResponseKind) {
     if matches!(response_kind, ResponseKind::NonRetryableError | ResponseKind::ExplicitError) {
         journal.accept_nested_errors();
@@ -103,11 +118,15 @@ fn mode_facts(run: &RunContext, state: &RunState) -> ModeFacts {
     }
 }
 
+/// Returns what a retry would lose if this plain run deleted its record.
 fn release_loss(run: &RunContext, state: &RunState) -> ReleaseLoss {
     if !run.attempt.is_first() {
         return ReleaseLoss::EarlierRuns;
     }
 
+    // The idempotency key that a step sends to its service derives from the record's hash of the request. On an
+    // encrypted store, that hash depends on a secret that may be rotated. Without the record, a retry could then send
+    // another key for the same charge.
     let is_fingerprint_keyed = state.ownership.claim().fingerprint.key_number().is_some();
     if is_fingerprint_keyed && state.journal().is_some_and(Journal::has_unresolved_step) {
         ReleaseLoss::StepKey
@@ -116,6 +135,7 @@ fn release_loss(run: &RunContext, state: &RunState) -> ReleaseLoss {
     }
 }
 
+/// Returns whether the run's database transaction, if it has one, has failed or was used where that is not allowed.
 fn transaction_effects(run: &RunContext) -> Effects {
     match &run.monitor {
         Some(monitor) if monitor.is_misused() => Effects::Misused,
@@ -124,13 +144,16 @@ fn transaction_effects(run: &RunContext) -> Effects {
     }
 }
 
-/// Returns the side effects of the run's steps, and of any other run that has owned the record in the meantime.
+/// Returns the side effects of the run's steps. If another run has owned the record in the meantime, this assumes at
+/// least one finished side effect.
 fn step_effects(state: &RunState) -> Effects {
     let own_effects = state.journal().map_or(Effects::None, Journal::effects);
     if state.ownership.had_other_owner() { own_effects.max(Effects::Finished) } else { own_effects }
 }
 
-/// Lets resumable work begin to stream despite an unresolved step, because the rest of the stream may still replay it.
+/// Lets resumable work begin to stream despite an unresolved step, because the rest of the stream may still resolve it.
+///
+/// `Restriction` is ordered from weakest to strongest, so `min` lowers `BlocksAll` and leaves the others as they are.
 fn relax_for_stream(restriction: Restriction, run: &RunContext, report: &WorkReport) -> Restriction {
     if report.is_streaming && run.engine.mode() == Mode::Resumable {
         restriction.min(Restriction::BlocksCommits)
@@ -139,13 +162,16 @@ fn relax_for_stream(restriction: Restriction, run: &RunContext, report: &WorkRep
     }
 }
 
-/// Compares what the work has really done with what the recovery scan would conclude from its record.
+/// Compares what the work has really done with what its record suggests.
+///
+/// The two can differ, because a step is recorded before its call is sent. If this process died now, the background
+/// recovery would see only the record.
 fn step_history(run: &RunContext, journal: Option<&Journal>) -> StepHistory {
     let record_looks_half_done = journal.is_some_and(Journal::looks_half_done);
     match (run.is_half_done(journal), record_looks_half_done) {
         (false, false) => StepHistory::Empty,
         (false, true) => StepHistory::IntentOnly,
-        // The record shows each side effect that the journal knows of, so this work is only assumed to have one.
+        // This is a later attempt that has not read the earlier steps, and so has to assume that they had side effects.
         (true, false) => StepHistory::Unread,
         (true, true) if journal.is_some_and(Journal::has_unsaved_choice) => StepHistory::HalfDoneWithUnsavedChoice,
         (true, true) => StepHistory::HalfDone,

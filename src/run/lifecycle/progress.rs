@@ -1,8 +1,13 @@
-//! How far the work of a key has got, across all of its attempts.
+//! Summarizes what a handler has done so far, so that the layer can tell whether its error response is safe to store.
 //!
-//! The layer asks for the [`Progress`] before it classifies an error response, because the status alone does not show
-//! whether the error is safe to store. For example, a 500 between a charge and its booking must not be stored. The
-//! answer comes from the run's [journal](../../../ARCHITECTURE.md#the-map) and from its transaction.
+//! A stored response is final. A 500 before anything has happened is harmless. But a 500 between a charge and its
+//! booking must not be stored, or no retry would ever book the charge. The status does not show the difference, so the
+//! layer asks for the [`Progress`].
+//!
+//! The summary covers this *run* of the handler and all earlier runs under the same idempotency key. It comes from the
+//! run's database transaction, if it has one, and from its *journal*. The journal lists the handler's recorded calls:
+//! *steps* to other services, *commits* to its own database, and *decisions*, which only read. The store keeps the
+//! journal as the *step list* of the key's record.
 
 use super::run::Run;
 use crate::run::{
@@ -48,16 +53,19 @@ pub(crate) enum Steps {
 /// Whether any attempt can have had a side effect.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum SideEffects {
-    /// This is the only answer in plain mode, where any code may have had a side effect.
+    /// A side effect cannot be ruled out. This is always the answer unless the handler is *resumable*, which means that
+    /// it promises to have side effects only in steps and commits.
     #[default]
     Possible,
-    /// The only possible side effect is one nested run that has returned an error, which may be a business error.
+    /// The only possible side effect is in one nested `Once` call, which has returned an error. That error may be a
+    /// final answer, such as a declined card.
     OnlyNestedError,
+    /// The handler is resumable, and none of its steps and commits can have had a side effect.
     RuledOut,
 }
 
 impl Run {
-    /// Returns what the attempts of this run's key have done. After a takeover, this may have to read the record.
+    /// Returns what the runs of this key have done. If there were earlier runs, this may have to read the record.
     pub(crate) async fn progress(&self) -> Progress {
         let run = &*self.context;
         let is_record_unreadable = run.attempt.is_rerun() && load_steps(run).await.is_err();
@@ -80,7 +88,8 @@ impl Started {
             return Self::InThisRun;
         }
 
-        // An operator's `resume` allows one more run, so its mark must not keep that run's error from being stored.
+        // A step list is also written just to permit a rerun, for example by an operator's `resume`. That is no
+        // progress. If it counted as such, the error of the permitted run could not be stored.
         let list_has_only_mark = matches!(run.earlier_steps, EarlierSteps::OnlyMark(_));
         match steps {
             Steps::None => Self::Never,

@@ -1,9 +1,18 @@
-//! Chooses the warnings about the steps that an ending run has not accounted for.
+//! Chooses the log warnings for a handler that has responded without accounting for one of its steps.
 //!
-//! A handler may return a final response despite an [unresolved step](../../../ARCHITECTURE.md#glossary), for example
-//! because it has swallowed an error, or because the step was renamed. The warning names that step, and says whether
-//! the response was stored. `conclusion` chooses the warnings while the run's state is locked, and logs them
-//! afterwards.
+//! A *step* is a recorded call to another service, such as a charge. It is *unresolved* if it has no result, or if an
+//! earlier attempt started it and this attempt has not called it again. A final response despite such a step is usually
+//! a bug in the handler, so the warning names the step:
+//!
+//! | for example, the handler | the response is | [`StepWarning`] |
+//! | --- | --- | --- |
+//! | takes the timeout of a charge for a decline | not stored | `Failed` |
+//! | has renamed a step since the earlier attempt | not stored | `NotReplayed` |
+//! | ignores a failed step, in a mode that allows that | stored | `StoredDespiteUnresolved` |
+//! | omits a step that an earlier attempt has finished | stored | `LeftOut` |
+//!
+//! This module does not decide whether the response is stored. `conclusion` creates a [`StepAudit`] before that
+//! decision, and asks it for the warnings afterwards. The *journal* is the list of the steps of all attempts.
 
 use crate::{
     observe::Event,
@@ -19,7 +28,7 @@ use crate::{
 /// [`choose_conclusion`]: crate::run::rules::final_write::choose_conclusion
 pub(super) struct StepAudit<'a> {
     facts: RunFacts,
-    /// The step that restricts this attempt most.
+    /// The unresolved step that most restricts what this attempt may store.
     unresolved: Option<&'a StoredStep>,
     /// Whether the unresolved step keeps the response from being stored.
     is_blocked_by_step: bool,
@@ -42,7 +51,7 @@ pub(super) enum StepWarning {
     /// The response is not stored, because this attempt has not replayed the step.
     NotReplayed(String),
     /// The response is stored, although the step is unresolved.
-    StoredOver(String),
+    StoredDespiteUnresolved(String),
     /// The response is stored, although this attempt has omitted a finished step.
     LeftOut(String),
 }
@@ -60,13 +69,13 @@ impl<'a> StepAudit<'a> {
 
     /// Returns the warnings for a run that ends with `conclusion`, in the order in which they are logged.
     pub(super) fn warnings(&self, conclusion: &Conclusion, journal: &Journal) -> Vec<StepWarning> {
-        // Without a side effect, a failed decision or commit is an ordinary error of the handler, and is not logged.
-        if self.is_untouched() && !self.is_released_after_late_call(conclusion) {
+        // If nothing has happened, a failed call is an ordinary error of the handler, and needs no warning.
+        if self.has_no_side_effect() && !self.is_released_after_late_call(conclusion) {
             return Vec::new();
         }
 
         match conclusion.final_write {
-            // Another report follows at the end of the stream.
+            // The body is still being produced, and may yet call the step. The audit is repeated when it has ended.
             FinalWrite::Complete(_) if self.is_streaming => Vec::new(),
             FinalWrite::Complete(_) => self.warnings_for_stored_response(journal),
             FinalWrite::Release | FinalWrite::Abandon => {
@@ -75,13 +84,15 @@ impl<'a> StepAudit<'a> {
         }
     }
 
-    /// Returns whether the work is resumable, and has neither had a side effect nor written in its transaction.
-    fn is_untouched(&self) -> bool {
+    /// Returns whether the work is known to have had no side effect, and no writes in its transaction. Only a resumable
+    /// handler can be sure of that, because it has side effects only in recorded calls.
+    fn has_no_side_effect(&self) -> bool {
         let is_resumable = matches!(self.facts.mode, ModeFacts::Resumable { .. });
         is_resumable && !self.facts.history.is_half_done() && !self.facts.has_pending_writes
     }
 
-    /// Returns whether the key is released because a call has failed after the handler had chosen its response.
+    /// Returns whether the response is discarded because a call in a spawned task has failed after the handler had
+    /// returned. The handler cannot have seen that failure, so it is logged even without a side effect.
     fn is_released_after_late_call(&self, conclusion: &Conclusion) -> bool {
         self.asks_to_store != AsksToStore::Nothing
             && matches!(conclusion.final_write, FinalWrite::Release)
@@ -95,18 +106,19 @@ impl<'a> StepAudit<'a> {
                 warnings.push(StepWarning::LeftOut(step.name().to_owned()));
                 // The warning about a harmless omitted step must not hide a charge that may have arrived.
                 if let Some(unfinished) = journal.first_unfinished_unresolved() {
-                    warnings.push(StepWarning::StoredOver(unfinished.name().to_owned()));
+                    warnings.push(StepWarning::StoredDespiteUnresolved(unfinished.name().to_owned()));
                 }
             }
-            Some(step) => warnings.push(StepWarning::StoredOver(step.name().to_owned())),
+            Some(step) => warnings.push(StepWarning::StoredDespiteUnresolved(step.name().to_owned())),
             None => {}
         }
 
-        // A recovery has succeeded without repeating a step that an operator had retracted so that it runs again.
+        // An operator has declared that a step had no effect (has *retracted* it), so that it would run again. But the
+        // recovery function that has finished the work begins at a later point, and so has never called it.
         if self.asks_to_store != AsksToStore::Error
             && let Some(step) = journal.retracted_before_decision()
         {
-            warnings.push(StepWarning::StoredOver(step.name().to_owned()));
+            warnings.push(StepWarning::StoredDespiteUnresolved(step.name().to_owned()));
         }
         warnings
     }
@@ -129,7 +141,7 @@ impl StepWarning {
         match self {
             Self::Failed(name) => Event::StepFailed(id, name),
             Self::NotReplayed(name) => Event::StepNotReplayed(id, name),
-            Self::StoredOver(name) => Event::StoredOverUnresolvedStep(id, name),
+            Self::StoredDespiteUnresolved(name) => Event::StoredOverUnresolvedStep(id, name),
             Self::LeftOut(name) => Event::StepLeftOut(id, name),
         }
     }

@@ -1,7 +1,16 @@
-//! Sends a run's [final write](../../../ARCHITECTURE.md#the-map) once, with what an abandoned record has to keep.
+//! Sends the write with which a *run*, one execution of a handler, gives up the record of its idempotency key.
 //!
-//! Completing and releasing a record need only the fencing token. A write that abandons the record also tells the next
-//! attempt what has happened: it carries the step list or an end mark, and says how long the record is kept.
+//! Storing the response or deleting the record needs nothing but the run's fencing token. Nearly all of this file is
+//! about the third case: the run was interrupted, and *abandons* the record. That write has to tell the next attempt
+//! three things:
+//!
+//! * **What has been done.** The handler's recorded calls to other services are its *steps*. The run has them in its
+//!   *journal*, and the record stores them as one *step list*, which each write replaces.
+//! * **Whether a retry may run.** A layer that runs requests *at most once* blocks the retry after a crash, unless the
+//!   record has steps. A run without steps can leave an [`EndMark`] in the step list: `Rerun` lifts the block, and
+//!   `BrokenOff` says that no response will follow.
+//! * **How long the record is kept.** A record without steps has no work to finish, so it can usually expire.
+//!
 //! `lifecycle::end` chooses the write, and deals with a failure.
 
 use crate::{
@@ -13,7 +22,7 @@ use crate::{
     store::{Fenced, StoreError, lifetime::Kept, steps::EndMark},
 };
 
-/// Sends the final write of a run, without retrying it and without reclaiming a lost record.
+/// Sends the final write of a run once. If it fails, or the record belongs to another run, the caller has to react.
 pub(in crate::run) fn send_final_write<'a>(
     run: &'a RunContext,
     final_write: &'a FinalWrite,
@@ -31,21 +40,25 @@ pub(in crate::run) fn send_final_write<'a>(
 
 /// Returns whether the work has asked for a rerun that stays blocked until the final write has arrived.
 ///
-/// That write carries the reason for the rerun: an end mark, or a failed commit, whose intent was never recorded.
+/// That is so if the record does not show a reason for a rerun yet. The write then carries either an end mark, or the
+/// first step list. The latter happens after a failed database commit, which unlike a step is not recorded in advance.
 pub(in crate::run) fn rerun_needs_final_write(run: &RunContext) -> bool {
     let is_at_most_once = run.engine.policy.retries.is_at_most_once();
     let asks_for_rerun = is_at_most_once && run.state().work.end_mark() == Some(EndMark::Rerun);
     asks_for_rerun && (needs_end_mark(run) || !run.journal().is_in_record())
 }
 
-/// Writes to an abandoned record that its takeover has ended without starting the work.
+/// Writes to an abandoned record that this run has taken it over, but has not started the handler.
 ///
-/// By default, each takeover counts as a call of every step, which would outdate an operator's lookup.
+/// An operator who resolves a step by hand first looks it up at the service. That finding is refused as outdated if a
+/// later attempt may have called the step, and by default every attempt may have. `last_calls` records the exceptions.
+/// Failures are ignored, because the default is safe.
 pub(in crate::run) async fn record_that_nothing_was_called(run: &RunContext) {
     let claim = run.claim();
     let Some(mut last_calls) = run.state().take_last_calls() else { return };
     let Ok(Some(record)) = run.engine.look_up(&run.id).await else { return };
     let Some(step_list) = record.steps else { return };
+    // Give up if another run has the record by now, or if the list is encrypted (*sealed*) and cannot be edited.
     if record.token != claim.token || step_list.is_sealed() {
         return;
     }
@@ -63,7 +76,8 @@ fn final_step_list(run: &RunContext) -> Option<StoredResponse> {
         return own_list;
     }
 
-    // A list without a mark would allow a rerun, so a run that counts as a crash writes none.
+    // A run without a mark, such as one that has timed out, has to look like a crash. A list without a mark would count
+    // as steps and allow a rerun, so none is written.
     let end_mark = end_mark?;
     let list_to_mark = match (own_list, &run.earlier_steps) {
         (Some(own_list), _) => Some(own_list),
@@ -84,9 +98,10 @@ fn encode_journal(run: &RunContext) -> Option<StoredResponse> {
     let has_transaction = run.has_begun_transaction();
     let mut journal = run.journal();
     if has_transaction {
-        // Work that has used its transaction counts as having continued after any step that has just failed.
+        // The work has gone on with its transaction, so it treats the steps that have just failed as optional.
         journal.continue_after_failures();
     }
+    // Include the results of the work's database commits, and say which steps have never sent their call.
     journal.list_receipts();
     journal.flag_unsent();
 
@@ -100,15 +115,17 @@ fn encode_journal(run: &RunContext) -> Option<StoredResponse> {
         return None;
     }
 
+    // After a takeover, also record which attempt was the last to call each step. See `record_that_nothing_was_called`.
     let Some(earlier_calls) = state.last_calls() else { return Some(step_list) };
     let attempt = run.attempt.get();
     let last_calls = journal.last_calls(earlier_calls, attempt);
     Some(last_calls.write(step_list, state.ownership.claim().token, attempt))
 }
 
-/// Returns the lifetime of an abandoned record that is known to have no steps, or `None` to keep that of the claim.
+/// Returns how long to keep an abandoned record that is known to have no steps, or `None` to leave its lifetime as it
+/// is.
 ///
-/// The claim had to allow for steps, so its lifetime may be unlimited.
+/// That lifetime was chosen before the handler ran. It had to allow for half-done work, so it may be unlimited.
 fn lifetime_without_steps(run: &RunContext) -> Option<Kept> {
     let journal = run.journal();
     let state = journal.state();
@@ -123,7 +140,8 @@ fn lifetime_without_steps(run: &RunContext) -> Option<Kept> {
         return Some(policy.kept_without_steps());
     }
 
-    // If a scan runs, the record keeps the claim's lifetime, so that the scan reports the blocked key and deletes it.
+    // The background scan for interrupted work reports a blocked key, and later deletes it. If that scan runs here, the
+    // record keeps the lifetime by which the scan finds it. Otherwise the record has to expire by itself.
     let is_scanned = policy.scan >= Scanning::AfterUse && run.engine.store.as_inspect().is_some();
     if is_scanned { None } else { Some(Kept::retained(policy.blocks_for())) }
 }

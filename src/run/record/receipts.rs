@@ -1,8 +1,14 @@
-//! Reads a run's [receipts](../../../ARCHITECTURE.md#glossary), to find out whether its commits have happened.
+//! Finds out whether a handler's database transactions have committed.
+//!
+//! A handler books a seat, and its `COMMIT` times out. That commit is now *in doubt*, and the client must not be told
+//! that the booking has failed if it has succeeded. So each such transaction also inserts a *receipt*, a row that holds
+//! its result. The insert only succeeds while the record of the idempotency key has this request's fencing token.
 //!
 //! A receipt proves that its transaction has committed. A missing receipt proves nothing, because the commit may still
-//! be on its way. So before the work relies on a commit having failed, [`resolve_commits`] replaces the record's
-//! fencing token, which shuts that commit out, and reads the receipts again.
+//! be on its way. So [`resolve_commits`] first replaces the record's fencing token, which shuts that commit out, and
+//! then reads the receipts again.
+//!
+//! What is found goes into the *journal*, the request's in-memory list of its calls and their results.
 
 use tokio::time::{Instant, sleep};
 
@@ -12,7 +18,9 @@ use crate::{
     store::{Claim, Fenced, StoreError, monitor::Hold, steps::decode},
 };
 
-/// Adds at least the receipt with this name to the journal, if the record still has this run's fencing token.
+/// Reads the receipt with this name into the journal, if it exists. The store may return further receipts too.
+///
+/// Returns [`Fenced::Lost`] if the record no longer has this run's fencing token.
 pub(in crate::run) async fn read_receipt(run: &RunContext, name_hash: &str) -> Result<Fenced, StoreError> {
     let read = run.engine.store.find_receipt(&run.id, run.token(), name_hash);
     let Some(receipts) = run.engine.with_timeout("lookup", read).await? else { return Ok(Fenced::Lost) };
@@ -27,16 +35,17 @@ pub(in crate::run) fn merge_receipts(run: &RunContext, receipts: &[StoredRespons
     Ok(())
 }
 
-/// Rules out the commits in doubt that have not happened, and never will.
+/// Marks the commits in doubt as failed if they have not happened, and makes sure that they never will.
 ///
-/// A commit stays in doubt if the store cannot tell. One that has happened stays in doubt too, because the work
-/// believes that it has failed.
+/// A commit stays in doubt if the store cannot tell. One that has happened stays in doubt too, because the handler has
+/// seen an error for it, and so its response cannot be trusted.
 pub(in crate::run) async fn resolve_commits(run: &RunContext) {
+    // The token is about to change. A concurrent write with the old token would conclude that the record is lost.
     let _paused = run.pause_writes().await;
     let commits = run.journal().commits_in_doubt();
 
-    // If only one connection can write, the run's transaction already blocks all other commits until it completes the
-    // record.
+    // On a database with a single writer, such as SQLite, this run's own open transaction may hold the write lock. No
+    // other commit can get through then, so the token can stay.
     let are_commits_shut_out = run.transaction_hold() == Hold::WriteLock || replace_token(run).await;
     if !are_commits_shut_out {
         return;
@@ -71,7 +80,7 @@ async fn replace_token(run: &RunContext) -> bool {
     };
 
     let mut state = run.state();
-    state.ownership.note_token_replaced(new_token, sent_at);
+    state.ownership.switch_token(new_token, sent_at);
     // The run's transaction was prepared with the old token, and completes the record with the new one.
     if let Some(monitor) = &run.monitor {
         monitor.activity().new_token = Some(new_token);

@@ -1,9 +1,22 @@
-//! Gets a record back for the run that has lost it.
+//! Gets the record of an idempotency key back for a running request that has lost it.
 //!
-//! The store may forget a record, for example in a failover. Or a retry takes the record over from a run that is only
-//! slow, and then ends without a response. In both cases the first run may hold the only response, so it claims the
-//! record again under its old [fencing token](../../../ARCHITECTURE.md#glossary). It must not do so if that could hide
-//! what another run has done. Lease renewals, writes of steps and the final write all reclaim through this module.
+//! A *run*, one execution of a handler, can lose its record in two ways. The store may forget it, for example in a
+//! failover. Or the run is so slow that a retry takes the record over, and that retry then ends without a response. In
+//! both cases the first run may hold the only response, so it claims the record again under its old fencing token.
+//!
+//! That must not hide what another run has done. For example, if the retry has started a charge, the first run must not
+//! store "sold out" over it. [`reclaim`] therefore acts on what it finds:
+//!
+//! | the record is | result |
+//! | --- | --- |
+//! | missing, or this run's after all | `Ours` |
+//! | held by another run | `OtherRunActive` |
+//! | completed, or for a different request | `Impossible` |
+//! | abandoned by another run | `Ours` if further checks pass, otherwise `Impossible` |
+//!
+//! Those checks compare *steps*, the handler's recorded calls to other services, and *receipts*, the rows that prove
+//! its database commits. A run keeps both in its *journal*. A *resumable* handler has no other side effects, so it is
+//! safe to run again. A *recovery* is a function that finishes or undoes interrupted work in the background.
 
 use super::final_write::send_final_write;
 use crate::{
@@ -36,10 +49,10 @@ pub(in crate::run) async fn reclaim_while_running(
     run: &RunContext,
     unused_claim: Option<Token>,
 ) -> Result<Reclaimed, StoreError> {
-    // Untouched work is not reclaimed: a retry that found nothing done may have returned a business error, and released
-    // the key.
+    // Resumable work that has had no side effect yet must not go on. A missing record may mean that a retry has
+    // answered "sold out" and deleted it, and this run would then contradict that answer.
     let is_untouched = run.is_untouched(run.state().journal());
-    if !run.is_running() || could_erase_steps(run) || is_untouched {
+    if !run.is_running() || has_timed_out_step_write(run) || is_untouched {
         return Ok(Reclaimed::Impossible);
     }
 
@@ -54,7 +67,7 @@ pub(in crate::run) async fn reclaim_while_running(
 
 /// Returns whether a write of this run has timed out. If the record got this run's token back, that write could still
 /// arrive, and replace the steps of another run.
-pub(in crate::run) fn could_erase_steps(run: &RunContext) -> bool {
+pub(in crate::run) fn has_timed_out_step_write(run: &RunContext) -> bool {
     run.journal_shows(Journal::has_timed_out_write)
 }
 
@@ -90,7 +103,7 @@ pub(in crate::run) async fn reclaim(run: &RunContext, unused_claim: Option<Token
             State::Abandoned { .. } => {}
         }
 
-        // A recovery and a handler may take different paths, so neither reclaims a record that the other has owned.
+        // A recovery may refund what a handler would book, so neither continues after the other has owned the record.
         let involves_recovery = engine.role.is_recovery() || engine.policy.is_left_to_recovery(record.steps.as_ref());
         if involves_recovery || would_ignore_step(run, &record).await? {
             return Ok(Reclaimed::Impossible);
@@ -122,28 +135,28 @@ async fn would_ignore_step(run: &RunContext, record: &Record) -> Result<bool, St
     Ok(false)
 }
 
-/// Notes that this run is about to replace the claim of another run. Returns `false` if it must not.
+/// Records in the run's state that it is about to replace another run, or returns `false` if it must not do that.
 ///
-/// The check and the note share one hold of the lock, so the run cannot decide how it ends in between.
+/// The check and the change share one hold of the lock. So the code that ends the run cannot miss the other owner.
 fn try_begin_replacing_other_run(run: &RunContext) -> bool {
     let mut state = run.state();
 
-    // A run that has done nothing has no response to save, and a retry of resumable work produces the same response.
+    // A run that is deleting its record has no response to save. And a resumable handler can simply be retried.
     let needs_record = state.ownership.stage() != RunStage::Releasing && run.engine.mode() != Mode::Resumable;
     if !needs_record || state.journal().is_some_and(may_conflict_with_other_run) {
         return false;
     }
 
-    state.ownership.note_other_owner();
+    state.ownership.set_had_other_owner();
     true
 }
 
 /// Returns whether this run's steps could contradict or erase what another run has done to the record.
 fn may_conflict_with_other_run(journal: &Journal) -> bool {
-    // The other run may have committed a transaction that this run reports as failed.
+    // This run has seen a transaction fail, but the other run may have committed it.
     journal.has_declined_commit()
         // A failed write may still arrive, and overwrite the other run's steps.
         || journal.has_failed_write()
-        // The other run may have decided differently.
+        // This run has chosen a value with `decide`, such as a price, and the other run may have chosen another.
         || journal.has_decided()
 }

@@ -1,13 +1,20 @@
-//! Decides when a record is marked for the [recovery scan](../../../ARCHITECTURE.md#glossary), to save index updates
-//! and round trips.
+//! A performance heuristic: whether to mark a record for the recovery scan at once, or only when that is needed.
 //!
-//! A SQL store must mark a record before its work can have a side effect. Setting the mark updates an index, and so
-//! does the completion that removes it. PostgreSQL therefore omits the mark from a claim that will probably only be
-//! completed, and sets it with the first renewal. This saves index updates for resumable handlers without steps.
+//! The *recovery scan* searches the store for work that a crash has left half done. In a SQL store, it finds those
+//! records by a *mark* in an indexed column, so a record needs that mark before its handler has a recorded side effect.
+//! Setting the mark updates the index, and so does removing it when the response is stored.
 //!
-//! A step records its intent with a renewal, which also sets the mark. A commit that follows no step has to send an
-//! extra renewal. In both cases, marking the claim from the start would have been cheaper. So the engine keeps a *lead*
-//! of the runs that needed a mark over those that did not, and marks all claims while that lead is clear.
+//! Many handlers never need a mark. So PostgreSQL can leave it out of the *claim*, the write that creates the record,
+//! and set it with the first renewal of the lease. Whether that pays depends on what the handler does next:
+//!
+//! | the handler | an unmarked claim | effect on the lead |
+//! | --- | --- | --- |
+//! | records no side effect | saves index updates | -1 |
+//! | starts a *step*, a call to another service | is marked by the write that records the step | +1 |
+//! | first *commits* to its own database | needs an extra round trip | set to [`MAX_LEAD`] |
+//!
+//! The *lead* is a counter in the engine that predicts the next request from the recent ones. While it is above
+//! [`CLEAR_LEAD`], claims are marked from the start. A wrong prediction only costs time, so `Relaxed` is enough for it.
 
 use std::{
     num::NonZeroU32,
@@ -28,16 +35,17 @@ use crate::{
 /// Claims are marked while [`Engine::lead_of_marks`] is above this, because a few steps in a row may be a coincidence.
 const CLEAR_LEAD: u32 = 8;
 
-/// The maximum lead. A commit that follows no step sets it directly, so at most 256 claims are marked needlessly.
+/// The maximum lead. Each claim subtracts 1, so after the last run that needed a mark, 256 more claims get one.
 const MAX_LEAD: u32 = CLEAR_LEAD + 256;
 
 /// How long a commit waits for its mark. On SQLite, the application may hold the lock that the renewal needs.
 const MAX_WAIT_FOR_MARK: Duration = Duration::from_millis(250);
 
-/// Counts a new claim as one that needs no mark, and returns its [`Claim::likely_retention`].
+/// Subtracts 1 from the lead for a new claim, and returns the value for its [`Claim::likely_retention`].
 ///
-/// A claim with a likely retention may stay unmarked, so this returns `None` while most runs need a mark.
-pub(in crate::run) fn count_claim(engine: &Engine) -> Option<NonZeroU32> {
+/// `None` makes the store mark the record at once. `Some` lets it omit the mark, and write the record's likely expiry
+/// into the indexed column instead.
+pub(in crate::run) fn count_claim_and_choose_hint(engine: &Engine) -> Option<NonZeroU32> {
     let lead = engine.lead_of_marks.fetch_update(Relaxed, Relaxed, |lead| lead.checked_sub(1)).unwrap_or(0);
     if lead > CLEAR_LEAD {
         return None;
@@ -54,7 +62,9 @@ pub(super) fn count_marked_run(run: &RunContext) {
     }
 }
 
-/// Marks the record before a receipt is written. If that fails, the recovery scan still finds the record, but later.
+/// Marks the record before the handler commits to its own database, unless it has a mark already.
+///
+/// If that fails, the recovery scan still finds the record, but later.
 pub(in crate::run) async fn mark_before_commit(run: &Arc<RunContext>) {
     if !may_lack_mark(run) {
         return;
@@ -68,7 +78,8 @@ pub(in crate::run) async fn mark_before_commit(run: &Arc<RunContext>) {
     }
 }
 
-/// Returns whether only the claim can have marked the record. A takeover and a write of the steps always mark it.
+/// Returns whether the record is unmarked unless its claim has marked it. Taking over the record of an earlier attempt
+/// always marks it, and so does saving a step.
 fn may_lack_mark(run: &RunContext) -> bool {
     run.engine.policy.scan != Scanning::Off && run.attempt.is_first() && !run.journal().is_in_record()
 }
@@ -84,7 +95,7 @@ async fn send_mark(run: Arc<RunContext>) {
     let sent_at = Instant::now();
     let renewal = run.engine.store.renew(&run.id, token, lease, None);
     if let Ok(Fenced::Applied) = run.engine.with_timeout("renew", renewal).await {
-        run.state().ownership.note_renewed(sent_at);
+        run.state().ownership.set_lease_renewed(sent_at);
     }
-    run.state().ownership.note_scan_mark_sent();
+    run.state().ownership.set_scan_mark_sent();
 }

@@ -1,8 +1,18 @@
-//! Loads a run's [journal](../../../ARCHITECTURE.md#the-map) from the step list of its record, and saves it there.
+//! Saves a handler's progress in the store, and loads it again for a retry.
 //!
-//! A write replaces the whole list. So a run writes one list at a time, and if another run has owned the record in the
-//! meantime, it first reads what that run has added. Otherwise its own list would erase the other run's finished steps.
-//! Each write also renews the lease.
+//! A handler charges a card, and its process dies. The retry must reuse that charge instead of making another. So each
+//! such call, a *step*, is saved with its result. A *run*, one execution of the handler, has the steps in memory as its
+//! *journal*. The record of the idempotency key has them as its *step list*. Results of the handler's database
+//! transactions are stored beside the record as *receipts*, and are loaded together with the list.
+//!
+//! A write replaces the whole list, which leads to three rules:
+//!
+//! * A run reads or writes one list at a time, under its `steps_lock`.
+//! * If another run has owned the record in the meantime, this run reads the list before it writes. Otherwise it would
+//!   erase the other run's finished steps.
+//! * A write that has failed may still arrive and replace a newer list, so the journal remembers such failures.
+//!
+//! The list is sent with a renewal of the run's lease, so each write extends that lease too.
 
 use std::sync::Arc;
 
@@ -33,7 +43,8 @@ pub(in crate::run) async fn load_steps(run: &RunContext) -> Result<(), Failure> 
     read_steps_if(run, Journal::is_unread).await
 }
 
-/// Adds the record's steps to the journal, if that is still needed once earlier reads and writes have ended.
+/// Adds the record's steps to the journal. `is_needed` is asked after the wait for earlier reads and writes, because
+/// one of those may have done the job.
 pub(in crate::run) async fn read_steps_if(run: &RunContext, is_needed: fn(&Journal) -> bool) -> Result<(), Failure> {
     let _steps_lock = run.steps_lock.lock().await;
     if !is_needed(&run.journal()) {
@@ -42,9 +53,11 @@ pub(in crate::run) async fn read_steps_if(run: &RunContext, is_needed: fn(&Journ
     Failure::unless_applied(read_steps(run).await)
 }
 
-/// Writes the journal to the record, if that is still needed once earlier reads and writes have ended.
+/// Writes the journal to the record. `is_needed` is asked after the wait for earlier reads and writes, because one of
+/// those may have done the job.
 ///
-/// A lost record is reclaimed if possible, and a failed write is retried for at most the store timeout.
+/// If the record is no longer this run's, this tries once to get it back. A failed write is retried for at most the
+/// store timeout.
 pub(in crate::run) async fn save_steps(
     run: &RunContext,
     is_needed: impl FnOnce(&Journal) -> bool,
@@ -105,10 +118,13 @@ async fn read_steps(run: &RunContext) -> Result<Fenced, StoreError> {
     let Some(receipts) = run.engine.receipts(&run.id, record.token).await? else { return Ok(Fenced::Lost) };
 
     let has_work = !receipts.is_empty() || steps.as_ref().is_some_and(|steps| !steps.is_empty());
+    // This layer evidently has work that can be left half done, so the background scan for it must stay alert.
     if has_work {
         run.engine.usage.require_scan();
     }
 
+    // The next write replaces the list, so the journal has to carry over the list's other contents too: which attempt
+    // has last called each step, which recovery function finishes the work, and whether only that function may.
     let policy = &run.engine.policy;
     let recovery_name = recovery_name_to_keep(policy, &record, &receipts);
     let receipts = receipts.iter().map(decode).collect::<Result<_, _>>()?;
@@ -125,24 +141,27 @@ async fn read_steps(run: &RunContext) -> Result<Fenced, StoreError> {
     Ok(Fenced::Applied)
 }
 
-/// Returns the steps in a record's list, or `None` if the record has no list, or one with only an end mark.
+/// Returns the steps in a record's list, or `None` if the record has no list that shows any progress.
 fn decode_step_list(record: &Record) -> Result<Option<Vec<StoredStep>>, StoreError> {
     let Some(step_list) = &record.steps else { return Ok(None) };
     let steps = decode(step_list)?;
 
-    // A mark must not count as progress, after which a `recommended` layer would not store a 500.
+    // A run without steps may write an empty list just to say how it has ended. If that counted as progress, the layer
+    // would take the work for half done, and would refuse to store its 500.
     if steps.is_empty() && EndMark::is_in(step_list) {
         return Ok(None);
     }
     Ok(Some(steps))
 }
 
-/// Returns the name of the recovery function to which earlier attempts have assigned the record.
+/// Returns the name of the recovery function that earlier attempts have chosen to finish this work after a crash.
 ///
-/// The record keeps that name even if this attempt does not reach the function's decision.
+/// A `recover_from` function is chosen when the handler reaches a certain `decide` call. The record has to keep the
+/// name even if this attempt fails before that call.
 fn recovery_name_to_keep(policy: &Policy, record: &Record, receipts: &[StoredResponse]) -> Option<Arc<str>> {
     let mut names = record.steps.iter().chain(receipts).filter_map(Owner::of).map(|owner| owner.name);
-    // Up to version 0.2.0, the name could come from an inner layer, whose functions this policy does not know.
+    // A name that this layer does not know is dropped, except in a *stacked* list. Versions up to 0.2.0 wrote those for
+    // an inner layer, which has functions of its own.
     names.find(|name| record.steps.as_ref().is_some_and(is_stacked) || policy.has_recover_from(name))
 }
 
@@ -158,13 +177,14 @@ async fn write_steps(run: &RunContext) -> Result<Fenced, StoreError> {
         send_step_list(run, &claim).await?
     };
     if written == Fenced::Lost {
-        run.state().ownership.note_write_lost();
+        run.state().ownership.set_lease_unknown_unless_taken_over();
     }
     Ok(written)
 }
 
 /// Sends a renewal with the current step list, and tells the journal whether that list has arrived.
 async fn send_step_list(run: &RunContext, claim: &Claim) -> Result<Fenced, StoreError> {
+    // The journal may change while the write is on its way. The snapshot says which results this write contains.
     let (step_list, snapshot) = {
         let mut journal = run.journal();
         let has_calls = journal.has_calls();
@@ -178,7 +198,7 @@ async fn send_step_list(run: &RunContext, claim: &Claim) -> Result<Fenced, Store
 
     match &written {
         Ok(Fenced::Applied) => {
-            run.state().ownership.note_renewed(sent_at);
+            run.state().ownership.set_lease_renewed(sent_at);
             if step_list.is_some() {
                 run.journal().note_saved(&snapshot);
             }

@@ -1,10 +1,20 @@
-//! The runs that are active in this process, for one layer and its clones.
+//! Keeps track of the *runs* in this process. A run is one execution of a handler under an idempotency key.
 //!
-//! [`ActiveRuns`] has two jobs. It counts the runs, so that a shutdown can *drain* them, which means to wait until they
-//! have ended. And it keeps a table of the runs by record, through which the
-//! [leases](../../../ARCHITECTURE.md#glossary) are renewed, and through which a claim finds an owner in this process. A
-//! run is counted from just before its claim, enters the table after that claim, and leaves both when its
-//! [`RunGuard`] is dropped.
+//! [`ActiveRuns`] has a counter and a table, and a run's [`RunGuard`] keeps both up to date:
+//!
+//! ```text
+//! ActiveRuns::enter     before the request asks the store for its key (the claim)   counter + 1
+//! RunGuard::register    once the claim has ended                                    added to the table
+//! drop(RunGuard)        after the run's last write to the store                     removed, counter - 1
+//! ```
+//!
+//! The counter lets a graceful shutdown *drain* the runs, which means to wait until all have ended. The table keeps a
+//! process from running a key twice at once, even if the store has forgotten the first run. It also tells the renewal
+//! tasks whose *leases* are due. A lease is a run's time-limited ownership of the key's record in the store.
+//!
+//! A claim that has returned an error may have been written anyway, or may still arrive. A background task checks for
+//! such a *failed claim* a few times. A drain does not wait for all of those checks, but requests one *recheck* at
+//! once.
 
 use std::{
     fmt,
@@ -22,7 +32,7 @@ use tokio::{
 };
 
 use super::{
-    context::{RunContext, Schedule},
+    context::{RenewerId, RunContext},
     ownership::RunStage,
 };
 use crate::{
@@ -30,9 +40,9 @@ use crate::{
     store::{RecordId, Token},
 };
 
-/// How long a drain waits for the last looks for failed claims. Most of those claims never arrive, so they must not
-/// hold up a shutdown if the store is down again.
-const LAST_LOOK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a drain waits for the rechecks of failed claims. Most of those claims never arrive, so they must not hold
+/// up a shutdown if the store is down again.
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The runs of one layer and its clones.
 pub(crate) struct ActiveRuns {
@@ -44,23 +54,24 @@ pub(crate) struct ActiveRuns {
     /// Whether the process is about to exit, so that a new run could not finish.
     is_closed: AtomicBool,
     /// Announces a drain to the tasks that are waiting for a failed claim to arrive.
-    drains: broadcast::Sender<LastLook>,
+    drains: broadcast::Sender<RecheckRequest>,
 }
 
-/// A drain's request to look for a failed claim once more. The drain waits until each task has dropped its clone.
-pub(in crate::run) type LastLook = Arc<oneshot::Sender<()>>;
+/// A drain's request to check for a failed claim once more.
+///
+/// Nothing is ever sent on this channel. Each task drops its clone after its check, and the last drop wakes the drain.
+pub(in crate::run) type RecheckRequest = Arc<oneshot::Sender<()>>;
 
 #[derive(Default)]
 struct RunTable {
-    /// The runs, by record. At most one for each record is running, because a process never runs a key twice at the
-    /// same time. Others may be ending.
+    /// The runs, hashed by their record's ID. At most one for each record is running, but others may still be ending.
     runs: HashTable<Arc<RunContext>>,
     renewers: Vec<Renewer>,
 }
 
-/// A task that renews leases.
+/// A task that renews the leases of all runs with its ID.
 struct Renewer {
-    schedule: Schedule,
+    renewer_id: RenewerId,
     /// The task holds the receiver, and so wakes up when this is dropped.
     stop_signal: oneshot::Sender<()>,
 }
@@ -123,9 +134,9 @@ impl ActiveRuns {
     pub(crate) async fn drain(&self, time_limit: Duration) -> usize {
         let drained = async {
             self.until_idle().await;
-            // The looks come last, because the store may execute a failed claim while the runs end.
+            // The rechecks come last, because the store may execute a failed claim while the runs end.
             if !time_limit.is_zero() {
-                self.request_last_looks().await;
+                self.request_rechecks().await;
             }
         };
         let _ = timeout(time_limit, drained).await;
@@ -143,12 +154,12 @@ impl ActiveRuns {
         }
     }
 
-    /// Asks the task of each failed claim to look for its record once more, and waits briefly for those looks.
-    async fn request_last_looks(&self) {
-        let (last_look, all_looks_done) = oneshot::channel();
-        let has_failed_claims = self.drains.send(Arc::new(last_look)).is_ok();
+    /// Asks the task of each failed claim to check for its record once more, and waits briefly for those checks.
+    async fn request_rechecks(&self) {
+        let (recheck, all_rechecks_done) = oneshot::channel();
+        let has_failed_claims = self.drains.send(Arc::new(recheck)).is_ok();
         if has_failed_claims {
-            let _ = timeout(LAST_LOOK_TIMEOUT, all_looks_done).await;
+            let _ = timeout(RECHECK_TIMEOUT, all_rechecks_done).await;
             self.until_idle().await;
         }
     }
@@ -172,12 +183,14 @@ impl ActiveRuns {
 impl ActiveRuns {
     /// Returns the run with this fencing token, if it belongs to this process.
     pub(in crate::run) fn find(&self, id: &RecordId, token: Token) -> Option<Arc<RunContext>> {
-        self.table().runs.find(id.table_hash, |run| run.token() == token).cloned()
+        self.lock_table().runs.find(id.table_hash, |run| run.token() == token).cloned()
     }
 
-    /// Returns the fencing token of the local run that really has a record which is abandoned under `token`.
+    /// Returns the fencing token of a run in this process that still holds a record which the store reports as
+    /// abandoned under `token`.
     ///
-    /// That is any run of the key that is still running, or the run with `token` while it releases the key.
+    /// The store only knows that the lease has expired. The run may well be alive, and merely have missed a renewal.
+    /// Any running run of the key counts, and so does the run with `token` while it is deleting the record.
     pub(in crate::run) fn local_owner(&self, id: &RecordId, token: Token) -> Option<Token> {
         let is_owner = |run: &Arc<RunContext>| {
             let state = run.state();
@@ -187,14 +200,14 @@ impl ActiveRuns {
                 RunStage::Ended => false,
             }
         };
-        self.table().runs.find(id.table_hash, is_owner).map(|run| run.token())
+        self.lock_table().runs.find(id.table_hash, is_owner).map(|run| run.token())
     }
 
-    /// Returns the runs on this schedule whose leases have to be renewed now. A returned run is not due again until its
+    /// Returns this renewer's runs whose leases have to be renewed now. A returned run is not due again until its
     /// renewal schedules the next one.
-    pub(in crate::run) fn take_due_renewals(&self, schedule: Schedule, now: Instant) -> DueRenewals {
+    pub(in crate::run) fn take_due_renewals(&self, renewer_id: RenewerId, now: Instant) -> DueRenewals {
         let mut due = DueRenewals { runs: Vec::new(), next_due: None };
-        for run in self.table().runs.iter().filter(|run| run.schedule == schedule) {
+        for run in self.lock_table().runs.iter().filter(|run| run.renewer_id == renewer_id) {
             let mut state = run.state();
             if state.ownership.take_due_renewal(now) {
                 due.runs.push(Arc::clone(run));
@@ -205,20 +218,20 @@ impl ActiveRuns {
         due
     }
 
-    /// Unregisters the task that renews the leases on this schedule, so that a later claim starts a new one.
+    /// Unregisters a renewal task, so that a later run starts a new one. Returns `false` if the task still has runs.
     ///
-    /// Returns `false` if the task has to continue, because there still are runs on its schedule.
-    pub(in crate::run) fn try_stop_renewing(&self, schedule: Schedule) -> bool {
-        let mut table = self.table();
-        if table.runs.iter().any(|run| run.schedule == schedule) {
+    /// The check and the removal share one hold of the lock, so no run can register with a task that is about to end.
+    pub(in crate::run) fn try_stop_renewing(&self, renewer_id: RenewerId) -> bool {
+        let mut table = self.lock_table();
+        if table.runs.iter().any(|run| run.renewer_id == renewer_id) {
             return false;
         }
-        table.renewers.retain(|renewer| renewer.schedule != schedule);
+        table.renewers.retain(|renewer| renewer.renewer_id != renewer_id);
         true
     }
 
     /// Locks the table. Code that also needs a run's state has to lock the table first.
-    fn table(&self) -> MutexGuard<'_, RunTable> {
+    fn lock_table(&self) -> MutexGuard<'_, RunTable> {
         // A panic cannot leave the table in an inconsistent state.
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -263,32 +276,33 @@ impl RunGuard {
         let is_running = run.is_running();
         let hash = run.id.table_hash;
 
-        let mut table = self.active_runs.table();
+        let mut table = self.active_runs.lock_table();
         if is_running && let Some(live_run) = table.runs.find(hash, |other| other.id == run.id && other.is_running()) {
             return Registered::AlreadyRunning(Arc::clone(live_run));
         }
         table.runs.insert_unique(hash, Arc::clone(run), |run| run.id.table_hash);
         self.run = Some(Arc::clone(run));
 
-        // A task also ends when its runtime shuts down.
+        // Forget the renewal tasks that have died with their runtime, so that they are not mistaken for running ones.
         table.renewers.retain(|renewer| !renewer.stop_signal.is_closed());
-        if !is_running || table.renewers.iter().any(|renewer| renewer.schedule == run.schedule) {
+        if !is_running || table.renewers.iter().any(|renewer| renewer.renewer_id == run.renewer_id) {
             return Registered::Added;
         }
         let (stop_signal, receiver) = oneshot::channel();
-        table.renewers.push(Renewer { schedule: run.schedule, stop_signal });
+        table.renewers.push(Renewer { renewer_id: run.renewer_id, stop_signal });
         Registered::NeedsRenewer(receiver)
     }
 
     /// Returns a guard for a task that outlasts this run, so that a drain waits for that task too.
-    pub(in crate::run) fn for_background_task(&self) -> Self {
+    pub(in crate::run) fn new_guard_for_task(&self) -> Self {
         self.active_runs.enter()
     }
 
-    /// Ends this run, and returns a receiver for the next drains.
+    /// Ends this run, and returns a receiver for the recheck requests of later drains.
     ///
-    /// The guard is dropped after the subscription, so a drain that has waited for this run reaches the receiver.
-    pub(in crate::run) fn leave_until_drain(self) -> broadcast::Receiver<LastLook> {
+    /// `self` is dropped after the subscription. So a drain that has been waiting for this run already reaches the
+    /// receiver.
+    pub(in crate::run) fn leave_and_subscribe_to_drains(self) -> broadcast::Receiver<RecheckRequest> {
         self.active_runs.drains.subscribe()
     }
 }
@@ -296,7 +310,7 @@ impl RunGuard {
 impl Drop for RunGuard {
     fn drop(&mut self) {
         if let Some(run) = self.run.take() {
-            let mut table = self.active_runs.table();
+            let mut table = self.active_runs.lock_table();
             if let Ok(entry) = table.runs.find_entry(run.id.table_hash, |other| Arc::ptr_eq(other, &run)) {
                 entry.remove();
             }
@@ -358,7 +372,7 @@ mod tests {
         assert!(matches!(running.register(&run), Registered::NeedsRenewer(_)));
 
         let early = run.state().ownership.subscribe_to_end().unwrap();
-        run.state().ownership.note_taken_over();
+        run.state().ownership.set_taken_over();
         early.await;
         assert!(run.state().ownership.subscribe_to_end().is_none());
         assert_eq!(active_runs.live(), 1, "a drain waits for it");

@@ -1,8 +1,18 @@
-//! A run's hold on its record: its claim, its [lease](../../../ARCHITECTURE.md#glossary), and its stage.
+//! What a running request believes about its ownership of an idempotency key.
 //!
-//! The store alone decides who owns a record, so [`Ownership`] only says what the run has last heard. It is part of the
-//! run's locked state. The lease renewals and the writes of steps report the store's replies here, and a step checks
-//! here whether it may still start.
+//! A *run*, one execution of a handler, becomes the owner of its key's record with a *claim*. It stays the owner for as
+//! long as it renews its *lease*. If the process is paused for too long, a retry may take the record over without the
+//! run noticing. So the store alone decides who the owner is, and [`Ownership`] only holds what the run has last heard.
+//!
+//! The code that calls the store reports each reply here. Before the handler starts a *step*, a call to another
+//! service, it checks here that the lease is still valid. Nothing in this file calls the store.
+//!
+//! Two states change independently. [`LeaseStatus`] follows the store's replies, and [`RunStage`] follows the run:
+//!
+//! ```text
+//! Running ──── the response is stored, or the run is interrupted ────> Ended
+//!    └──── nothing has happened ────> Releasing ──── deleted ────────> Ended
+//! ```
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,6 +43,7 @@ pub(in crate::run) struct Ownership {
     renew_at: Option<Instant>,
     /// When to log that the run is slow, or `None` if that warning is no longer due.
     warn_slow_at: Option<Instant>,
+    /// Whether another run has owned the record in between. This stays set after the run has got the record back.
     had_other_owner: bool,
     /// What retries in this process wait on. The semaphore has no permits, and closing it wakes them.
     waiters: Option<Arc<Semaphore>>,
@@ -43,9 +54,9 @@ pub(in crate::run) struct Ownership {
 pub(in crate::run) enum RunStage {
     /// The work is running, or its response is being stored.
     Running,
-    /// Nothing has happened under this claim, and the key is being released.
+    /// Nothing has happened under this claim, and the record is being deleted.
     Releasing,
-    /// The record is being abandoned, or the final write is done.
+    /// The run was interrupted and is giving its record up, or its last write is done.
     Ended,
 }
 
@@ -159,9 +170,10 @@ impl Ownership {
 
 /// What happens to the record while the work runs.
 impl Ownership {
-    /// Notes that the store has accepted a write that renews the lease.
-    pub(in crate::run) fn note_renewed(&mut self, sent_at: Instant) {
-        // A renewal and a write of the steps can overtake each other.
+    /// Extends the lease after the store has accepted a renewal. The term counts from `sent_at`, because the store
+    /// cannot have started it any earlier.
+    pub(in crate::run) fn set_lease_renewed(&mut self, sent_at: Instant) {
+        // Saving a step renews the lease too, so two replies can arrive out of order. The later time counts.
         let renewed_at = match self.lease {
             LeaseStatus::RenewedAt(known) => known.max(sent_at),
             LeaseStatus::Unknown | LeaseStatus::TakenOver => sent_at,
@@ -169,46 +181,53 @@ impl Ownership {
         self.lease = LeaseStatus::RenewedAt(renewed_at);
     }
 
-    /// Notes that a renewal has found the record without this run's fencing token. The run now tries to reclaim it.
-    pub(in crate::run) fn note_renewal_lost(&mut self) {
+    /// Invalidates the lease, because a renewal has found the record without this run's fencing token.
+    ///
+    /// This also replaces `TakenOver`, because the caller now tries to get the record back, and reports the result.
+    pub(in crate::run) fn set_lease_unknown(&mut self) {
         self.lease = LeaseStatus::Unknown;
     }
 
-    /// Notes that a write of the steps has found the record without this run's fencing token.
-    pub(in crate::run) fn note_write_lost(&mut self) {
+    /// Invalidates the lease, because a write of the steps has found the record without this run's fencing token.
+    pub(in crate::run) fn set_lease_unknown_unless_taken_over(&mut self) {
         if self.lease != LeaseStatus::TakenOver {
             self.lease = LeaseStatus::Unknown;
         }
     }
 
-    /// Notes that another run owns the record, and wakes the retries that wait for this one.
-    pub(in crate::run) fn note_taken_over(&mut self) {
+    /// Records that another run owns the record, and wakes the retries that wait for this one.
+    pub(in crate::run) fn set_taken_over(&mut self) {
         self.lease = LeaseStatus::TakenOver;
         self.wake_waiters();
     }
 
-    /// Notes that this run is about to reclaim its record from another run.
-    pub(in crate::run) fn note_other_owner(&mut self) {
+    /// Records that this run is about to take its record back from another run.
+    pub(in crate::run) fn set_had_other_owner(&mut self) {
         self.had_other_owner = true;
     }
 
-    /// Notes that the record has a new fencing token, after a write that has also renewed the lease.
-    pub(in crate::run) fn note_token_replaced(&mut self, token: Token, sent_at: Instant) {
+    /// Continues under a new fencing token, after the write that has given it to the record and renewed the lease.
+    pub(in crate::run) fn switch_token(&mut self, token: Token, sent_at: Instant) {
         self.claim.token = token;
-        self.note_renewed(sent_at);
+        self.set_lease_renewed(sent_at);
     }
 
-    /// Notes that the run has tried to mark its record for the recovery scan, so no later commit waits for that.
-    pub(in crate::run) fn note_scan_mark_sent(&mut self) {
+    /// Records that the run has asked the store to index its record for the background search for interrupted work.
+    ///
+    /// A claim with a `likely_retention` may have left the record out of that index. Clearing the field keeps the run
+    /// from asking again.
+    pub(in crate::run) fn set_scan_mark_sent(&mut self) {
         self.claim.likely_retention = None;
     }
 
-    /// Says whether the enclosing work has a copy of this nested run's result. If not, the result is kept longer.
+    /// For a `Once` inside other work, sets whether that work has its own copy of the result. If not, the result is
+    /// kept longer.
     pub(in crate::run) fn set_has_copy(&mut self, has_copy: bool) {
         self.claim.has_copy = has_copy;
     }
 
-    /// Makes the final write show the recovery scan that the key is blocked.
+    /// Makes the run's last write tell the background search for interrupted work that this key's retries are blocked.
+    /// The store has no column for that, so it is encoded in the record's lifetime.
     pub(in crate::run) fn mark_as_blocked(&mut self) {
         self.claim.lease.keep(Kept::Stuck(Stuck::Blocked));
     }
@@ -217,24 +236,25 @@ impl Ownership {
 /// The end of the run.
 impl Ownership {
     /// Moves the run to the stage in which it sends `final_write`.
-    pub(in crate::run) fn prepare_for(&mut self, final_write: &FinalWrite) {
+    pub(in crate::run) fn enter_stage_for(&mut self, final_write: &FinalWrite) {
         match final_write {
-            // A stream may last for as long as its client listens, which does not make the run slow.
+            // The lease is renewed until the response is stored, so the stage stays. But the handler has responded, and
+            // a streamed body may last for as long as its client listens, so the run no longer counts as slow.
             FinalWrite::Complete(_) => self.warn_slow_at = None,
             // Another run of the key may begin as soon as the store allows it.
             FinalWrite::Release => self.stage = RunStage::Releasing,
-            FinalWrite::Abandon => self.stop(),
+            FinalWrite::Abandon => self.set_ended(),
         }
     }
 
     /// Ends the run for good, and wakes the retries that wait for it.
     pub(super) fn finish(&mut self) {
-        self.stop();
+        self.set_ended();
         self.wake_waiters();
     }
 
     /// Ends the renewals, and lets no further step start.
-    fn stop(&mut self) {
+    fn set_ended(&mut self) {
         self.stage = RunStage::Ended;
         self.renew_at = None;
     }

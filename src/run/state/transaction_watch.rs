@@ -1,12 +1,18 @@
-//! Finds out which part of the work uses a transaction: the run itself, a step or a commit.
+//! Finds out which part of a handler uses a database transaction, because a rollback could lose that part's writes.
 //!
-//! A later attempt skips a part that has finished. If that part has written in a transaction that then rolls back, the
-//! writes are lost. So a [step](../../../ARCHITECTURE.md#glossary) that uses its own run's transaction counts only if
-//! that transaction commits, and any use by a commit or a nested run is an error.
+//! In transactional mode, a *run* (one execution of a handler) has a transaction that commits at its very end. But some
+//! [`Part`]s of a handler are saved as finished at once, and a retry skips them. Suppose that such a part inserts a row
+//! in the run's transaction, and the run then fails. The row is rolled back, and the retry never inserts it again.
 //!
-//! Each part is polled through a [`Watch`], which sets the task-local [`POLLED`]. The store's transaction reports every
-//! use there. A spawned task has no such task-local, so its uses are counted as *stray*, and are attributed to each
-//! part that is running at the time.
+//! | who uses a run's transaction | [`Use`] | consequence |
+//! | --- | --- | --- |
+//! | the handler itself | `Own` | none |
+//! | one of its steps | `Own` | the step counts as finished only if the transaction commits |
+//! | a `commit`, a `commit_once` or a nested run | `Foreign` | that part fails, and the transaction does not commit |
+//!
+//! Each part is polled through a [`Watch`], which sets the task-local [`POLLED`]. The transaction reports every use
+//! there. A spawned task has no such task-local, so its uses are only counted, as *stray* uses. They are attributed to
+//! each part that is running at the time.
 
 use std::cell::Cell;
 
@@ -18,16 +24,19 @@ use crate::store::{
 /// A part of the work that a later attempt skips once it has finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::run) enum Part {
+    /// A whole handler, or the work of a `Once`. It may be nested in another run.
     Run,
+    /// A `step`, which is a recorded call to another service.
     Step,
-    /// A `commit` or a `commit_once`.
+    /// A `commit` or a `commit_once`. It has a separate transaction, and leaves a receipt row as proof.
     Receipt,
 }
 
 /// Notices which transaction a part of the work uses.
 pub(in crate::run) struct Watch<'a> {
     part: Part,
-    /// The most serious use during the polls so far.
+    /// The most serious use during the polls so far. [`Use`] is ordered from harmless to serious, so `max` combines
+    /// uses.
     used: Use,
     /// The transaction of the run that the part belongs to.
     own: Option<&'a TransactionMonitor>,
@@ -52,9 +61,9 @@ impl<'a> Watch<'a> {
         };
         let Some(monitor) = monitor else { return Self { part, used: Use::None, own, reachable: None } };
 
-        // There is no way to tell whether a connection that was borrowed earlier is still in use. A write through that
-        // connection looks the same as a gateway call during an open transaction. Such a step is only logged, because
-        // running it again would repeat the gateway call.
+        // The handler may have borrowed the transaction's connection before this part began. Writes through that
+        // reference are not reported, so the part may or may not use it. `Unknown` only leads to a warning, because the
+        // part may just be a gateway call, which must not be repeated on a suspicion.
         let is_connection_lent = monitor.activity().is_lent;
         let used = if is_connection_lent { Use::Unknown } else { Use::None };
 
@@ -75,7 +84,8 @@ impl<'a> Watch<'a> {
         });
         self.used = self.used.max(used);
 
-        // The enclosing part has used the transaction too, even if this part is dropped later.
+        // Pass the use on to the enclosing part, whose task-local is current again. This cannot wait for `finish`,
+        // because this part may be dropped before it ends.
         match (used, self.own) {
             (Use::Foreign, _) => {
                 let _ = POLLED.try_with(|enclosing| enclosing.note(used));
@@ -108,14 +118,15 @@ impl<'a> Watch<'a> {
             return self.used;
         }
 
+        // Only for a step is the reachable transaction one that it may use. For a run, it is that of an enclosing run.
         let is_own_transaction = self.part == Part::Step && self.own.is_some();
         let stray_use = if is_own_transaction { Use::Own } else { reachable.monitor.record_misuse() };
         self.used.max(stray_use)
     }
 
-    /// Returns a function that tells whether a commit has used a run's transaction so far.
+    /// Returns a function that tells whether this part, a `commit_once`, has used a run's transaction so far.
     ///
-    /// Unlike [`finish`](Self::finish), that function also works in the middle of a poll.
+    /// Unlike [`finish`](Self::finish), that function can be called from inside the part, in the middle of a poll.
     pub(in crate::run) fn probe(&self) -> impl Fn() -> bool + use<> {
         let reachable = self.reachable.clone();
         move || {

@@ -1,8 +1,15 @@
-//! Records how a layer and its clones are used, which decides whether their background tasks may back off.
+//! Tells a layer's background tasks whether they may slow down, so that an idle layer hardly calls its store.
 //!
-//! An idle layer should hardly call its store. So the purge backs off while no requests arrive, and the
-//! [recovery scan](../../../ARCHITECTURE.md#glossary) backs off until something shows that there may be partially
-//! completed work. Claims and steps report to [`Usage`], and the two tasks read it.
+//! | task | what it does | it backs off |
+//! | --- | --- | --- |
+//! | purge | deletes expired records | while [`Usage::requests`] does not change |
+//! | recovery scan | finds work that a crash has left half done | until [`Usage::require_scan`] is called |
+//!
+//! Work can only be half done if the handler has *steps*, which are recorded side effects such as a charge. Many
+//! handlers have none, so the first sign of a step is what ends the scan's backoff.
+//!
+//! Layers can be nested, and a step in one of them can leave work for the scan of another. So one [`Usage`] can
+//! *follow* another, and then needs its scan as soon as that *leader* does.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError, Weak,
@@ -14,7 +21,9 @@ use tokio::sync::Notify;
 /// What the background tasks of a layer know about its traffic.
 #[derive(Debug, Default)]
 pub(in crate::run) struct Usage {
+    /// Only shows whether there is traffic, and guards no other data, so `Relaxed` is enough.
     requests: AtomicUsize,
+    /// Once set, this is never cleared.
     needs_scan: AtomicBool,
     /// Wakes the recovery scan, because it is needed from now on, or a record that it has passed over may be due.
     pub(in crate::run) has_news: Notify,
@@ -44,7 +53,9 @@ impl Usage {
         }
 
         self.has_news.notify_waiters();
-        let followers = self.followers().clone();
+        // The list is cloned, so that no lock is held during the recursion. The check above ends any cycle of
+        // followers.
+        let followers = self.lock_followers().clone();
         for follower in followers.iter().filter_map(Weak::upgrade) {
             follower.require_scan();
         }
@@ -58,7 +69,8 @@ impl Usage {
     /// Requires this layer's scan as soon as the `leader` requires its own.
     pub(in crate::run) fn follow(self: &Arc<Self>, leader: &Self) {
         let this = Arc::downgrade(self);
-        let mut followers = leader.followers();
+        let mut followers = leader.lock_followers();
+        // This is called again and again, so remove this layer's previous entry, and those of dropped layers.
         followers.retain(|follower| follower.strong_count() > 0 && !follower.ptr_eq(&this));
         followers.push(this);
         drop(followers);
@@ -69,7 +81,7 @@ impl Usage {
         }
     }
 
-    fn followers(&self) -> MutexGuard<'_, Vec<Weak<Self>>> {
+    fn lock_followers(&self) -> MutexGuard<'_, Vec<Weak<Self>>> {
         // No code of the user runs under the lock, so a panic cannot leave the list inconsistent.
         self.followers.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,8 +1,20 @@
-//! The queues of the retries in this process that wait for a key.
+//! Queues the retries that wait for a running request, so that a burst of duplicates is no burst of store calls.
 //!
-//! A burst of duplicates must not become a burst of store calls. So the retries of one request form a queue, and only
-//! the first of them watches the key's owner. When it leaves, it passes what it has found on to those behind it.
-//! `lifecycle::claim` gives each caller a [`Waiter`], which does nothing unless the caller has to wait.
+//! A client sends the same request a hundred times. One becomes the *owner* of the idempotency key, and runs. If the
+//! other 99 polled the store for its response, they could overload it. So they form a queue, and only the first of
+//! them, the *head*, watches the owner. It then sends a *claim*, the store call that gets either the key or its stored
+//! response.
+//!
+//! A queue is a fair async mutex. Holding the lock means being the head, and the value inside is the head's message to
+//! the waiters behind it:
+//!
+//! | the head's claim gets | it leaves | the next waiter |
+//! | --- | --- | --- |
+//! | the stored response | [`Found::Response`] | replays it without a store call |
+//! | a rejection that all duplicates would get | [`Found::Rejection`] | claims at once, and so do all others |
+//! | anything else | [`Found::Nothing`] | becomes the head, and claims |
+//!
+//! Each request has a [`Waiter`], which does nothing unless the request has to wait.
 
 use std::{
     collections::HashMap,
@@ -20,7 +32,7 @@ use tokio::{
 
 use crate::{fingerprint::Fingerprint, response::StoredResponse, store::RecordId};
 
-/// Identifies a request, whose retries share a queue.
+/// Identifies a request by its key's record and a hash of its content. Only true duplicates may share a response.
 type QueueKey = (RecordId, Fingerprint);
 
 /// A queue is a fair lock, which its first waiter holds.
@@ -39,15 +51,16 @@ enum Found {
 /// The queues of a layer and its clones.
 #[derive(Default)]
 pub(in crate::run) struct Waiters {
+    /// The waiters own their queue, so it is freed when the last one leaves.
     queues: Mutex<HashMap<QueueKey, Weak<Queue>>>,
-    /// The number of waiting callers, in all queues together.
+    /// The number of waiting callers, in all queues together. It guards no other data, so `Relaxed` is enough.
     count: Arc<AtomicUsize>,
 }
 
 /// One caller's position among the [`Waiters`].
 #[derive(Default)]
 pub(in crate::run) struct Waiter {
-    /// The number of waiting callers, once it includes this one.
+    /// The shared [`Waiters::count`], once it includes this caller. Dropping the waiter decrements it.
     count: Option<Arc<AtomicUsize>>,
     /// The lock of the caller's queue, while the caller is first in it.
     head: Option<OwnedMutexGuard<Found>>,
@@ -67,7 +80,7 @@ pub(in crate::run) enum Queued {
 
 impl Waiters {
     /// Returns the queue for a request, which the first call creates.
-    fn queue(&self, key: QueueKey) -> Arc<Queue> {
+    fn get_or_create_queue(&self, key: QueueKey) -> Arc<Queue> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(queue) = queues.get(&key).and_then(Weak::upgrade) {
             return queue;
@@ -111,7 +124,7 @@ impl Waiter {
             return Queued::First;
         }
 
-        let queue = waiters.queue(key);
+        let queue = waiters.get_or_create_queue(key);
         if let Ok(mut head) = Arc::clone(&queue).try_lock_owned() {
             // This caller has just met an owner, so whatever an earlier waiter has left is outdated.
             *head = Found::Nothing;
@@ -123,7 +136,8 @@ impl Waiter {
         let queued = match &*head {
             Found::Nothing => Queued::ClaimAgain,
             Found::Response(response) => Queued::Replay(response.clone()),
-            // This caller has met a new owner since that rejection. If it left again, it would claim in a busy loop.
+            // This caller has already acted on a rejection, and its claim has found a running owner instead. So the
+            // message is outdated. If the caller acted on it again, it would claim in a busy loop.
             Found::Rejection if self.has_left_for_rejection => {
                 *head = Found::Nothing;
                 Queued::ClaimAgain

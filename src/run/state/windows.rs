@@ -1,7 +1,10 @@
-//! Keeps one [`Window`] for each runtime that has background writes to pace.
+//! Keeps one [`Window`] for each Tokio runtime. A window limits how many background writes go to the store at once.
 //!
-//! A task holds its slot even while its runtime is blocked, and its timeout cannot fire then. So in a shared window,
-//! one blocked worker of actix-web would stall the writes of all others. `lifecycle::repeats` opens the windows.
+//! One shared window would not do, because actix-web has a runtime for each worker. If a handler blocks its worker, the
+//! writes on that runtime keep their slots in the window, and not even their timeouts fire. That would stall the writes
+//! of all other workers.
+//!
+//! Windows are only needed after the store has failed. `lifecycle::repeats` opens one when it has a write to repeat.
 
 use std::sync::{
     Arc, Mutex, MutexGuard, PoisonError, Weak,
@@ -19,7 +22,10 @@ type WindowList = Vec<(runtime::Id, Weak<Window>)>;
 pub(in crate::run) struct Windows {
     /// The windows are held weakly, so that each ends with the last task that uses it.
     by_runtime: Mutex<WindowList>,
-    /// Whether there may be a window. This saves each claim a lock while there is none, which is nearly always.
+    /// Whether there may be a window. This saves each request a lock while there is none, which is nearly always.
+    ///
+    /// The flag is only written under the lock. A stale read merely misses one chance to widen a window, or takes the
+    /// lock in vain, so `Relaxed` is enough.
     is_in_use: AtomicBool,
 }
 

@@ -1,8 +1,18 @@
-//! What a run knows about its work apart from the steps: how the work has ended, and what it may still do.
+//! Records how a handler (the *work*) has ended, and derives from that whether a retry may run it again.
 //!
-//! [`WorkStatus`] is part of the run's locked state. Steps, inner layers and the end of the run report events here. The
-//! final write reads the resulting [end mark](../../../ARCHITECTURE.md#the-map), which tells a retry whether it may
-//! run.
+//! By default, a request runs at most once: if it ends without a stored response, it may have had side effects, so its
+//! retry is blocked. The request can leave an [`EndMark`] in the store to say more:
+//!
+//! | the work | end mark | a retry |
+//! | --- | --- | --- |
+//! | returns a response that is not stored, such as a 503 | `Rerun` | runs |
+//! | panics, or responds after a refused step | `BrokenOff` | is blocked |
+//! | times out, or its process dies | none | is blocked, and at first told to come back later |
+//!
+//! A *step* is a recorded call to another service. It only makes sense if retries run the handler again, so a layer
+//! that runs requests at most once *refuses* it.
+//!
+//! [`WorkStatus`] also holds what a second idempotency layer, inside the one that owns the key, has reported.
 
 use crate::{
     run::rules::final_write::{FinalWrite, ResponseKind},
@@ -28,7 +38,7 @@ enum KeyFate {
     Open,
     /// The work has ended, and its response is being stored.
     StoringResponse,
-    /// The key is being released, or a commit has completed it while its response is still streaming.
+    /// The key's record is being deleted, or the work's own transaction has already stored the response.
     Closed,
 }
 
@@ -38,7 +48,9 @@ enum InnerLayer {
     /// There is no inner layer, or it has nothing to add.
     #[default]
     Silent,
+    /// The inner layer lets retries run its handler again, so that handler may call steps.
     AllowsSteps,
+    /// The inner layer has not called the handler, because the outer one cannot give its guarantees.
     RejectedRequest,
 }
 
@@ -48,43 +60,41 @@ impl WorkStatus {
         Self { end_mark: Some(EndMark::Rerun), ..Self::default() }
     }
 
-    /// Notes that an inner layer has declared reruns, so its handler may call steps.
-    pub(in crate::run) fn note_inner_layer_allows_steps(&mut self) {
+    pub(in crate::run) fn set_inner_layer_allows_steps(&mut self) {
         self.inner_layer = InnerLayer::AllowsSteps;
     }
 
-    /// Notes that an inner layer has rejected the request, because this run cannot give that layer's guarantees.
-    pub(in crate::run) fn note_inner_layer_rejected(&mut self) {
+    pub(in crate::run) fn set_rejected_by_inner_layer(&mut self) {
         self.inner_layer = InnerLayer::RejectedRequest;
     }
 
-    /// Notes that the work has called a step in a layer that allows none.
+    /// Records that the work has called a step in a layer that allows none, which rules out a rerun.
     pub(in crate::run) fn note_refused_step(&mut self) {
         self.has_refused_step = true;
     }
 
-    /// Notes that the work has panicked, so a blocked retry need not wait for it.
-    pub(in crate::run) fn note_panic(&mut self) {
+    /// Records that the work has panicked. Call this before [`set_ended`](Self::set_ended), which keeps the mark.
+    pub(in crate::run) fn set_panicked(&mut self) {
         self.end_mark = Some(EndMark::BrokenOff);
     }
 
-    /// Notes that the work has ended with this kind of response, and that the run sends `final_write`.
-    pub(in crate::run) fn note_end(&mut self, response_kind: ResponseKind, final_write: &FinalWrite) {
+    /// Records that the work has ended with this kind of response, and that `final_write` is sent to the store.
+    pub(in crate::run) fn set_ended(&mut self, response_kind: ResponseKind, final_write: &FinalWrite) {
         match final_write {
             FinalWrite::Complete(_) => {
                 self.key = KeyFate::StoringResponse;
                 self.end_mark = None;
             }
             FinalWrite::Release => {
-                self.close_key();
+                self.set_key_closed();
                 self.end_mark = self.end_mark_after(response_kind);
             }
             FinalWrite::Abandon => self.end_mark = self.end_mark_after(response_kind),
         }
     }
 
-    /// Notes that no later attempt will run, because the key is released, or completed by a commit.
-    pub(in crate::run) fn close_key(&mut self) {
+    /// Records that no later attempt will continue the work. A response that is being stored already implies that.
+    pub(in crate::run) fn set_key_closed(&mut self) {
         if self.key == KeyFate::Open {
             self.key = KeyFate::Closed;
         }
@@ -103,8 +113,9 @@ impl WorkStatus {
         self.key == KeyFate::StoringResponse
     }
 
-    /// Returns whether the run completes or releases its key, so no later attempt makes up for an unfinished call.
-    pub(super) fn closes_key(&self) -> bool {
+    /// Returns whether the response is stored or the record deleted, so no later attempt makes up for an unfinished
+    /// call.
+    pub(super) fn is_last_attempt(&self) -> bool {
         self.key != KeyFate::Open
     }
 
@@ -117,7 +128,8 @@ impl WorkStatus {
     /// Returns the end mark of a run that stores no response. Work that has returned normally asks for a rerun.
     fn end_mark_after(&self, response_kind: ResponseKind) -> Option<EndMark> {
         if response_kind == ResponseKind::NoResponse {
-            // A timeout cancels the handler, but not the call that it was waiting for. So only a panic leaves a mark.
+            // A timeout cancels the handler, but its last call may still take effect. `BrokenOff` would claim that
+            // nothing more can happen, so only a panic leaves that mark.
             let has_panicked = self.end_mark == Some(EndMark::BrokenOff);
             return has_panicked.then_some(EndMark::BrokenOff);
         }

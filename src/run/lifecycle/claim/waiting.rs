@@ -1,9 +1,12 @@
-//! Lets a caller wait while another run has its key.
+//! Lets a request wait while another request with the same idempotency key is running.
 //!
-//! A retry waits between two of its [claims](../../../../ARCHITECTURE.md#glossary), so that it gets the owner's
-//! response instead of a 409. The retries of one request form a queue, in which only the first watches the owner. A
-//! form that was resubmitted with other values waits too, but only reads the record, because its claims would be
-//! mismatches.
+//! A client retries while its first request, the key's *owner*, is still being handled. The retry's *claim*, its atomic
+//! try to get the key, then fails. Instead of a 409, the retry can wait, claim again, and get the owner's response.
+//! Many retries of one request form a queue, in which only the first watches the owner.
+//!
+//! The end of this file has a second kind of wait, for a browser form that was submitted again with other values. That
+//! is a different request, whose claims would be rejected at once. So it only reads the key's record, and joins no
+//! queue.
 
 use std::time::Duration;
 
@@ -24,14 +27,14 @@ use crate::{
     store::{SelectorMark, State, StoreError, Token},
 };
 
-/// What a caller has found out about a different request that has its key.
+/// The result of [`PendingClaim::wait_for_other_work`]: what has become of a different request with the caller's key.
 #[derive(Default)]
 pub(crate) struct OtherWork {
     /// The state of that request's record, or `None` if the record is gone or now belongs to a duplicate of the caller.
     pub(crate) state: Option<State>,
     /// Whether the caller has waited for that request.
     pub(crate) was_in_flight: bool,
-    /// Whether that request is for another tenant, position or mode.
+    /// Whether that request differs in a *selector*: a header such as `X-Tenant-Id`, `Content-Range` or `Dry-Run`.
     pub(crate) has_other_selectors: bool,
 }
 
@@ -45,9 +48,11 @@ impl PendingClaim {
             return configured;
         }
 
-        // The owner is in another process, which may have died. Only the end of its lease tells.
-        let longest_default_lease = REPEATING_LEASE + Duration::from_secs(1);
-        configured.max(self.retry_after().min(longest_default_lease))
+        // The owner is in another process, which may have died. That only shows when its lease expires, so the caller
+        // waits for the rest of the lease. The cap is the longest default lease, plus the second that `retry_after`
+        // adds.
+        let max_wait_for_lease = REPEATING_LEASE + Duration::from_secs(1);
+        configured.max(self.retry_after().min(max_wait_for_lease))
     }
 
     fn is_running_locally(&self, token: Token) -> bool {
@@ -56,7 +61,7 @@ impl PendingClaim {
 
     /// Counts the caller as waiting. Returns `false` if its time is up, or if too many callers are waiting.
     pub(super) fn try_begin_waiting(&mut self, waiter: &mut Waiter, deadline: Instant) -> bool {
-        // A waiting caller owns nothing, so it needs no permit, and may be cancelled.
+        // A waiting caller owns nothing. So it does not count as running, and may be dropped if its client disconnects.
         self.ensure_run_guard().pause();
         self.must_finish.clear();
 
@@ -70,7 +75,8 @@ impl PendingClaim {
         owner: Token,
         deadline: Instant,
     ) -> Option<StoredResponse> {
-        // The retries in a queue share the response that one of them finds, so they need the same selectors too.
+        // The retries in a queue share the response that one of them finds. So the queue's key has the request's hash
+        // and that of headers such as `X-Tenant-Id`. Otherwise one tenant could get the response for another.
         let selectors = self.claim.token.selector_mark().map(SelectorMark::encode).unwrap_or_default();
         let queue_key = (self.id.clone(), self.claim.fingerprint.with_input(&selectors));
 
@@ -108,8 +114,10 @@ impl PendingClaim {
 
     /// Waits for as long as a retry would, while a different request is running under the caller's key.
     pub(crate) async fn wait_for_other_work(&mut self) -> Result<OtherWork, StoreError> {
-        // The caller owns nothing, so it may be cancelled. A drain still waits for it, because it may yet run.
+        // The caller owns nothing, so it may be dropped if its client disconnects.
         self.must_finish.clear();
+
+        // A graceful shutdown still has to wait for the caller, because it may yet run.
         let coordinator = &self.coordinator;
         let mut run_guard = coordinator.active_runs.enter();
         run_guard.pause();
