@@ -1,17 +1,27 @@
-//! [Steps, commits and decisions](../../ARCHITECTURE.md#glossary): the checkpoints from which a later attempt resumes.
+//! Checkpoints in a request handler, from which a retry continues after a crash.
 //!
-//! The user's work calls them as methods of `Attempt`. Each such *call* has three phases:
+//! A handler reads a price, charges a card and books the order. If the process dies after the charge, the retry must
+//! not charge again. So the handler wraps each part in a method of `Attempt`, which saves that part's result in the
+//! database row of the request (its *record*). The retry runs the handler again, and gets the saved results.
 //!
-//! 1. [`begin`] asks the journal whether the call may start, and records its intent. If an earlier attempt has finished
-//!    the call, the saved result is returned instead.
-//! 2. [`work`] polls the user's closure, and notices which calls and transactions the closure uses.
-//! 3. The result is saved: in the step list by [`step`], in a receipt by `commit` and [`commit_once`], and together
-//!    with the next write by [`decision`].
+//! | call | method | wraps | its result is saved |
+//! | --- | --- | --- | --- |
+//! | a [`decision`] | `decide` | a read or a choice | with the next step or commit |
+//! | a [`step`] | `step`, `item` | a call to another service | before the step returns |
+//! | a commit | `commit`, [`commit_once`] | a database transaction | in a row of that transaction, the *receipt* |
 //!
-//! Each method that takes a closure is compiled again for every closure, in the user's crate. Such a method therefore
-//! only awaits the user's future and converts its result. The code before and after that is non-generic, and returns a
-//! boxed future, because an `async fn` is compiled in the crate that polls it. The user's future is never a trait
-//! object while it is suspended, so a step is `Send` if and only if its work is.
+//! Each call has three phases:
+//!
+//! 1. [`begin`] waits until the user's closure may start. If the call already has a result, the closure is skipped.
+//! 2. [`work`] polls the closure, and notices which further calls and which transactions it uses.
+//! 3. The module in the table saves the result.
+//!
+//! # Compile time
+//!
+//! A method that takes a closure is compiled again for every closure, in the user's crate. So it only awaits the user's
+//! future and converts its result. The code before and after that is not generic. It returns boxed futures, because an
+//! `async fn` is compiled in the crate that polls it. The user's future is never stored as a trait object, so a step is
+//! `Send` if and only if its closure is.
 
 // The public methods of `Attempt`. Rustdoc shows them in the order of these modules, and the blank lines keep rustfmt
 // from sorting the modules.
@@ -29,8 +39,10 @@ mod begin;
 mod call;
 mod checks;
 mod enclosing;
+mod json;
 mod keys;
 mod receipt;
+mod saving;
 mod transaction;
 mod work;
 

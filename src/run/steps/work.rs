@@ -1,10 +1,12 @@
-//! Runs the user's closure for a [step, a commit or a decision](../../../ARCHITECTURE.md#glossary).
+//! Runs the closure that a handler passes to `Attempt::step`, `commit` or `decide`.
 //!
-//! The closure's future is called the *work*. Two types accompany it:
+//! The closure's future is called the *work*. Simply awaiting it would leave two questions open:
 //!
-//! * A [`WorkGuard`] tells the journal when the work has ended, even if the work is cancelled or panics.
-//! * [`Scoped`] polls the work in its [`Scope`], so that the calls inside the work know what encloses them, and so that
-//!   the engine notices which transaction the work uses.
+//! * **Did it return?** A timeout may drop the future in the middle of a charge, and then nobody knows whether the card
+//!   was charged. A [`WorkGuard`] reports how the work has ended, even after a drop or a panic. It reports to the
+//!   *journal*, the in-memory list of the handler's calls.
+//! * **What did it use?** The closure may call further steps, or write in a transaction that belongs to the handler. No
+//!   argument shows that. So [`Scoped`] sets task-locals during each poll, which that code finds.
 
 use std::{
     pin::Pin,
@@ -28,9 +30,10 @@ use crate::{
     },
 };
 
-/// Marks the work of a call as running in the journal, until this guard is dropped.
+/// Shows the work of a call as running in the journal, until this guard is dropped.
 ///
-/// The work counts as cancelled, and its outcome as unknown, unless it was [marked as returned](Self::mark_returned).
+/// The drop reports the work as cancelled, with an unknown outcome, unless it was [marked as
+/// returned](Self::mark_returned). The drop locks the journal, so never drop the guard while you hold that lock.
 pub(super) struct WorkGuard<'a> {
     pub(super) call: &'a Call<'a>,
     work_end: WorkEnd,
@@ -40,7 +43,7 @@ pub(super) struct WorkGuard<'a> {
 pub(super) struct Scope<'a> {
     /// The value of [`ENCLOSING`] for the work.
     enclosing: Arc<EnclosingCall>,
-    /// Notices which transaction the work uses. A decision has no watch.
+    /// Notices which transaction the work uses. A decision only reads, so it has no watch.
     watch: Option<Watch<'a>>,
 }
 
@@ -55,7 +58,7 @@ pub(super) struct Scoped<'a, F> {
 pub(super) struct WorkOutput<T> {
     /// What the work has returned.
     pub(super) result: T,
-    /// Which transaction the work has used.
+    /// Whether the work has used a transaction that commits with a handler's response, and whether it was allowed to.
     pub(super) transaction_use: Use,
 }
 
@@ -97,7 +100,8 @@ impl Drop for WorkGuard<'_> {
         let has_begun_transaction = run.has_begun_transaction();
 
         let mut journal = run.journal();
-        // Without the flag, it would look as if the run had begun its transaction in reaction to this call's failure.
+        // The call ends without a result, and the handler has a transaction. If that transaction began after the
+        // failure, it could be a reaction to it. It began before, and the flag `Concurrent` records that.
         if has_begun_transaction && !journal.is_finished(name) {
             journal.flag(name, Flag::Concurrent);
         }
@@ -107,12 +111,12 @@ impl Drop for WorkGuard<'_> {
 
 impl<'a> Call<'a> {
     /// Starts to watch which transaction the work of this call uses.
-    pub(super) fn watch(&self, part: Part) -> Watch<'a> {
+    pub(super) fn start_watch(&self, part: Part) -> Watch<'a> {
         Watch::new(part, self.run.monitor.as_ref())
     }
 
-    /// Creates the scope for the work of this call.
-    pub(super) fn scope(&self, watch: Option<Watch<'a>>, inner_calls: InnerCalls) -> Scope<'a> {
+    /// Creates the scope for the work of this call. `inner_calls` says whether that work may make calls of its own.
+    pub(super) fn create_scope(&self, watch: Option<Watch<'a>>, inner_calls: InnerCalls) -> Scope<'a> {
         let outer = EnclosingCall::innermost();
         let is_in_commit = outer.as_ref().is_some_and(|outer| outer.is_in_commit);
         let is_decision_in_step = self.is_decision() && self.is_in_step;
@@ -181,10 +185,10 @@ impl Scope<'_> {
         self.watch.as_ref().map_or(Use::None, Watch::finish)
     }
 
-    /// Drops the work with [`ENCLOSING`] set, as it is while the work is polled.
+    /// Drops the work with [`ENCLOSING`] set, so that its destructors see the same enclosing call as its polls.
     fn drop_inside(&self, work: Pin<Box<dyn Erased + '_>>) {
-        // `sync_scope` would panic while thread-locals are being destroyed. So the work moves into a future that is
-        // never polled, and that Tokio drops inside its scope.
+        // This drop can happen while the thread's locals are being destroyed, and `sync_scope` would then panic. So the
+        // work moves into a future that is never polled. Tokio sets the task-local, if it can, to drop that future.
         let holder = ENCLOSING.scope(Arc::clone(&self.enclosing), async move { drop(work) });
         drop(holder);
     }
