@@ -1,11 +1,20 @@
-//! The records through which an operator's `forget` finds the [copies](super::copies) of a nested result.
+//! The records through which an operator's `forget` command finds the [copies](super::copies) of a job's result.
 //!
-//! A copy's key is a hash that includes the outer key, so `forget` cannot derive it from the nested key. Each copy
-//! therefore has a *link*: a record whose key derives from the nested key alone, and whose
-//! [fencing token](../../../ARCHITECTURE.md#glossary) is the copy's hash. Unlike a header of the result, a link
-//! survives `erase`, is readable without the encryption key, and also serves a result that other work has stored.
+//! If a `Once` job (the *nested* key) runs inside a request (the *outer* key), its result is stored a second time, as a
+//! *copy*. To let the job run again, `forget` has to remove that copy too. But the copy's key is a hash that includes
+//! the outer key, and the operator knows only the nested key. So each copy has a *link*:
 //!
-//! Several outer keys can have a copy of the same result, so a nested key has a few numbered *slots* for links.
+//! ```text
+//! link    key = ~nested:<hash of the nested key>:<slot>    token = <the copy's hash>
+//! copy    key = ~nested:<the copy's hash>                  token = COPY_TOKEN
+//! ```
+//!
+//! Every record has a *token*, a UUID that normally identifies its owner, and that a write has to present. A link uses
+//! it as its pointer. A header in the result would not do: `erase` removes it, reading it needs the encryption key, and
+//! the result may have been stored by another request.
+//!
+//! Several outer keys can have a copy of the same result, so a nested key has a few numbered *slots* for links. The
+//! formats of the keys and [`COPY_TOKEN`] are stored data. After a change, existing copies would not be found.
 
 use futures_util::future::try_join_all;
 use uuid::Uuid;
@@ -17,11 +26,11 @@ use crate::{
     store::{RecordId, StoreError, Token},
 };
 
-/// The fencing token of every copy. No work runs under the claim of a copy, so they can all share one token, and any
-/// attempt can finish an interrupted write.
+/// The token of every copy. No handler runs under it, so all copies can share one, and any attempt can finish an
+/// interrupted write.
 pub(super) const COPY_TOKEN: Uuid = Uuid::from_u128(0x636f_7079_0000_4000_8000_0000_0000_0000);
 
-/// The number of hexadecimal digits of the hash in the key of a copy or a link. That many digits fill a fencing token.
+/// The number of hexadecimal digits of the hash in the key of a copy or a link. That many digits fill a UUID.
 pub(super) const HASH_DIGITS: usize = 32;
 
 /// How many unfinished outer keys can link their copies to one nested key. `forget` reads that many records.
@@ -62,7 +71,9 @@ impl Engine {
             Err(error) => return Err(error),
         };
 
-        // The link is removed last, so that a repeat of a failed command still finds the copy.
+        // The link is removed last, so that a repeat of a failed command still finds the copy. A removal that finds its
+        // record gone or replaced has nothing to do, so only errors matter. "release" names the call in logs and
+        // metrics.
         let copy = copy_id(nested, link_token.as_uuid());
         let _ = self.with_timeout("release", self.store.forget(&copy, Token::from_uuid(COPY_TOKEN))).await?;
         let _ = self.with_timeout("release", self.store.forget(&link, link_token)).await?;
