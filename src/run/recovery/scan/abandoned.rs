@@ -1,7 +1,12 @@
-//! [`AbandonedRecord`], a record as the [recovery scan](../../../../ARCHITECTURE.md#glossary) has just read it.
+//! [`AbandonedRecord`]: the database row of a crashed request, as the background scan has just read it.
 //!
-//! The examiner creates one from a record and its receipts, and bases all its decisions on that one read. Each write
-//! that follows carries the record's fencing token, so it has no effect if a retry has claimed the record since.
+//! To decide what such a request needs, the scan has to know how far it got. Two things show that:
+//!
+//! * The record lists its *steps*, the calls to other services that were started, and their results.
+//! * Each database transaction that it has committed (a *commit*) has left a separate row, a *receipt*.
+//!
+//! This type combines both from one read. A retry can take the record over at any time after that read. So each write
+//! that follows carries the record's `token`, the ID of its owner, and has no effect if the owner has changed.
 
 use std::time::Duration;
 
@@ -19,19 +24,19 @@ use crate::{
 pub(super) struct AbandonedRecord {
     pub(super) id: RecordId,
     pub(super) record: Record,
-    /// The time since the record's lease ended.
+    /// The time since the owner's exclusive hold on the record (its lease) ran out.
     pub(super) abandoned_for: Duration,
     pub(super) has_receipts: bool,
     /// The steps and commits of all attempts.
     pub(super) steps: Vec<StoredStep>,
-    pub(super) work: Work,
+    pub(super) work: StartedWork,
     /// The recovery function that the record names, if any.
     pub(super) owner: Option<Owner>,
 }
 
-/// What the runs of a record have done that a recovery would have to finish.
+/// What the attempts of a request have done that may have to be finished or undone.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Work {
+pub(super) enum StartedWork {
     /// No step or commit needs a recovery.
     None,
     /// The runs have committed transactions, and have started no step.
@@ -52,17 +57,20 @@ impl AbandonedRecord {
     ) -> Result<Self, StoreError> {
         // The steps are copied, because a `Journal` is not `Sync`, and the scan borrows this value across store calls.
         let steps: Vec<_> = Journal::of_record(&record, receipts)?.stored_steps().cloned().collect();
-        let work = Work::of(&steps);
+        let work = StartedWork::of(&steps);
         let owner = record.steps.iter().chain(receipts).find_map(Owner::of);
         Ok(Self { id, record, abandoned_for, has_receipts: !receipts.is_empty(), steps, work, owner })
     }
 
-    /// Returns whether the run that has abandoned the record was a recovery.
+    /// Returns whether the record's last owner was a recovery function, which has then failed to finish the request.
     pub(super) fn has_failed_recovery(&self) -> bool {
+        // A token has a few bits that count the recoveries.
         self.record.token.recoveries() > 0
     }
 
-    /// Changes how long the store keeps the record, and nothing else. Returns `None` if the store cannot do that.
+    /// Changes how long the store keeps the record, and nothing else.
+    ///
+    /// Returns `None` if the store cannot do that, and `Fenced::Lost` if the record has another owner by now.
     pub(super) async fn set_lifetime(&self, engine: &Engine, kept: Kept) -> Result<Option<Fenced>, StoreError> {
         let Some(store) = engine.store.as_inspect() else { return Ok(None) };
         let Some(call) = store.keep_abandoned(&self.id, self.record.token, kept.lifetime()) else { return Ok(None) };
@@ -70,13 +78,15 @@ impl AbandonedRecord {
     }
 }
 
-impl Work {
+impl StartedWork {
     fn of(all_steps: &[StoredStep]) -> Self {
+        // The list also has entries without a side effect, such as reads and rolled-back transactions.
         let steps: Vec<_> = all_steps.iter().filter(|step| step.needs_recovery()).collect();
         if steps.is_empty() {
             Self::None
         } else if steps.iter().any(|step| step.is_in_doubt()) {
             Self::UnfinishedStep
+        // A finished entry with the flag `Receipt` is a transaction that has committed.
         } else if steps.iter().all(|step| step.is_finished() && step.flags.has(Flag::Receipt)) {
             Self::OnlyCommits
         } else {

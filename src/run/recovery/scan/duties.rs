@@ -1,9 +1,11 @@
-//! What the [recovery scans](../../../../ARCHITECTURE.md#glossary) of this process know about each other.
+//! Lets the background scans of one process tell each other which crashed requests they can recover.
 //!
-//! Each scan reads its whole store, so it also finds the records of other layers, whose recovery functions it lacks. It
-//! must not report such a key as stuck while another scan is about to recover it. So `EngineHandle` registers a
-//! [`Duty`] for each recovery function, and a scan registers one for each record whose function it has. Before a scan
-//! reports any other record, it looks for those duties.
+//! Suppose that an orders layer and a payouts layer share a database. Each has a scan, which looks for crashed requests
+//! and calls the layer's *recovery function* to finish them. Each scan reads the whole table. So the orders scan finds
+//! a crashed payout, has no function for it, and would raise an alarm although the payouts scan is about to finish it.
+//!
+//! To prevent that, `EngineHandle` registers a [`Duty`] for each recovery function, and a scan registers one for each
+//! record whose function it has. Before a scan reports any other record, it looks for those duties.
 //!
 //! The registry is global, because two layers can reach one database through different store objects.
 
@@ -23,8 +25,10 @@ pub(in crate::run) enum Duty {
     /// The records of the recovery function with this name, in whichever store the scan reads. The scan may not have
     /// started yet.
     Function(Arc<str>),
-    /// The record with this fencing token, which the scan has found and has the recovery function for. Tokens are
-    /// unique, so this cannot hide a record of another store.
+    /// One record, which the scan has found and has the recovery function for.
+    ///
+    /// It is identified by its token, the unique ID of its last owner. Its key would not do, because a record in
+    /// another store can have the same key.
     Record(Token),
 }
 

@@ -1,7 +1,21 @@
-//! [`Finding`], what the [recovery scan](../../../../ARCHITECTURE.md#glossary) remembers about one abandoned record.
+//! [`Finding`], what the background scan remembers about the record of one crashed request.
 //!
-//! The scan has two sources for that. A listing gives a cheap [`Summary`] without the steps, which only suggests how
-//! urgent the record is, and so chooses its [`Lane`]. The examiner then reads the record, and sets its [`Status`].
+//! The scan learns about such a record in two ways:
+//!
+//! 1. It pages through *listings* of the store, again and again. Each time through is a [`Pass`]. A listing gives a
+//!    cheap [`Summary`] without the request's steps. That only suggests how urgent the record is, and so chooses the
+//!    queue ([`Lane`]) in which it waits.
+//! 2. The *examiner* takes it from that queue, reads the whole record, and sets its [`Status`]. It does so again in
+//!    every *round*, about once a minute.
+//!
+//! The summary can be hours old. So times are corrected by `listed_at`, and [`Finding::is_summary_current`] tells
+//! whether the request has been retried since.
+//!
+//! A record has *work* if its request has called another service (a *step*) or committed a transaction (a *commit*). A
+//! *recovery* is a call of the user's function that finishes such work. Two unrelated marks appear below:
+//!
+//! * The *scan mark* puts a record into a SQL store's fast listing, [`Listing::Marked`].
+//! * The *stuck mark* says why no recovery can finish the record.
 
 use std::time::Duration;
 
@@ -21,7 +35,7 @@ use crate::store::{
 /// How much the times in two listings of the same record may differ, although the record has not changed.
 const LISTING_TOLERANCE: Duration = Duration::from_secs(5);
 
-/// An abandoned record that a listing has shown.
+/// The record of a crashed request that a listing has shown.
 pub(super) struct Finding {
     /// What the latest listing has shown of the record.
     pub(super) summary: Summary,
@@ -35,10 +49,13 @@ pub(super) struct Finding {
     pub(super) found_at: Instant,
 
     pub(super) status: Status,
-    /// The lane in which the record waits to be examined. Its entries in any other lane are outdated.
+    /// The lane in which the record waits to be examined, or `None` if it is not queued.
+    ///
+    /// Entries are never removed from the middle of a lane. `Findings::dequeue` skips those that disagree with this
+    /// field.
     pub(super) lane: Option<Lane>,
 
-    /// The latest recovery that this scan has scheduled for the record.
+    /// The latest recovery that this scan has scheduled for the record. Dropping the ticket cancels it.
     pub(super) ticket: Option<Ticket>,
     /// Tells the other scans of this process that this one has the record's recovery function.
     pub(super) duty: Option<Registration>,
@@ -57,7 +74,7 @@ pub(super) enum Status {
     Undecided,
     /// The record is completed or gone, or has no work to finish and blocks no retry.
     NothingToDo,
-    /// The plain run with this fencing token was interrupted, so its retries are blocked.
+    /// A handler that may run only once was interrupted, so its retries are rejected. `token` identifies that run.
     Blocked { token: Token, read_at: Instant },
     /// The record has no work to finish, but `OnAbandoned::Refuse` or `ask` blocks its retries.
     Refused { is_stuck: bool },
@@ -98,7 +115,7 @@ pub(super) enum Change {
     None,
     /// The record has another attempt number, so a run has claimed it.
     Attempt,
-    /// The record is due for deletion, or expires later than before. A later expiry belongs to a later run.
+    /// The record is due for deletion, or expires later than before. A later expiry means that the key has run again.
     Expiry,
 }
 
@@ -130,12 +147,14 @@ impl Finding {
         let change = self.change_in(&summary);
 
         let listed_age = summary.known_age().unwrap_or_default();
+        // If the store does not know ages, `known_age` is only a lower bound, which a retry resets. The higher one
+        // stays.
         self.age_when_listed = if summary.age.is_some() { listed_age } else { listed_age.max(self.age()) };
         self.summary = summary;
         self.listed_at = now;
 
-        // The listing of marked records shows soonest that a record is gone, so no other listing takes its place until
-        // the record has been claimed again.
+        // The fast listing shows soonest that a record is gone. So once it has shown the record, a slower listing does
+        // not replace it here. The exception is a new attempt, after which the record may no longer be marked.
         if pass.listing == Listing::Marked || change == Change::Attempt || !self.has_scan_mark() {
             self.last_seen_in = pass;
         }
@@ -147,6 +166,8 @@ impl Finding {
             return Change::Attempt;
         }
 
+        // A key that was removed and has crashed again can have the same attempt number. Only its later expiry shows
+        // that.
         let expires_in = expiry_without_work(new_summary);
         let expected_at_most = self.expiry_without_work().saturating_add(LISTING_TOLERANCE);
         let never_expires = expires_in == Duration::MAX;
@@ -164,8 +185,8 @@ impl Finding {
         self.last_seen_in.listing == Listing::Marked
     }
 
-    /// Returns whether the summary is that of this record's attempt. Otherwise a claim has replaced the lifetime and
-    /// the stuck mark that the summary shows.
+    /// Returns whether the summary shows the same attempt as `record`. Otherwise a later attempt has replaced the
+    /// lifetime and the stuck mark that the summary shows.
     pub(super) fn is_summary_current(&self, record: &Record) -> bool {
         self.summary.attempt == record.attempt
     }
@@ -173,6 +194,8 @@ impl Finding {
     /// Returns the reason for which the record is marked as stuck, as far as this scan knows.
     pub(super) fn stuck_mark(&self, record: &Record) -> Option<Stuck> {
         let written = self.written_mark.filter(|mark| mark.token == record.token).map(|mark| mark.reason);
+        // A mark is only ever replaced by a greater `Stuck`, so the greater of the two is the newer one. `None` is the
+        // least.
         if self.is_summary_current(record) { written.max(self.summary.stuck) } else { written }
     }
 
@@ -182,7 +205,7 @@ impl Finding {
     }
 
     /// Returns the time until the store lets the record expire.
-    pub(super) fn expiry(&self) -> Duration {
+    pub(super) fn time_until_expiry(&self) -> Duration {
         self.summary.expires_in.saturating_sub(self.listed_at.elapsed())
     }
 
@@ -196,7 +219,7 @@ impl Finding {
 impl Finding {
     /// Queues the record in this lane, unless it already waits in the same or a more urgent one.
     pub(super) fn enqueue(&mut self, lane: Lane, lanes: &mut Lanes) {
-        if self.lane.is_none_or(|current| lane < current) {
+        if self.lane.is_none_or(|current| lane.is_more_urgent_than(current)) {
             self.lane = Some(lane);
             lanes.push(lane, &self.summary);
         }
@@ -204,9 +227,11 @@ impl Finding {
 
     /// Returns the lane for a record that is new or has changed, and of which only the summary is known.
     pub(super) fn lane_by_summary(&self) -> Lane {
+        // A summary has no steps, but the record's lifetime is a hint. The first two are for requests that may have
+        // work.
         let may_have_work = match Kept::of(&self.summary) {
             Kept::UntilFinished | Kept::ForLongRetention => true,
-            // `Refuse` and `ask` give this lifetime to every record, with or without steps.
+            // `OnAbandoned::Refuse` and `ask` give this lifetime to every record, with or without steps.
             Kept::ForEver => self.summary.steps_len.is_some_and(|length| length > 0),
             Kept::For(_) | Kept::WithoutWork(_) | Kept::Stuck(_) => false,
         };
@@ -220,11 +245,12 @@ impl Finding {
             Status::Undecided => self.lane_by_summary() == Lane::Recoverable,
             Status::NothingToDo | Status::Blocked { .. } | Status::Refused { .. } | Status::Unreadable { .. } => false,
         };
+        // A record whose recovery is scheduled gives way to those that still need to be read to get theirs.
         let is_scheduled = self.ticket.as_ref().is_some_and(|ticket| !ticket.has_ended());
         if may_be_recoverable && !is_scheduled { Lane::Recoverable } else { Lane::Waiting }
     }
 
-    /// Returns whether this is the blocked key of an interrupted plain run.
+    /// Returns whether the status is [`Status::Blocked`].
     pub(super) fn is_blocked(&self) -> bool {
         matches!(self.status, Status::Blocked { .. })
     }

@@ -1,11 +1,14 @@
-//! The order in which the [recovery scan](../../../../ARCHITECTURE.md#glossary) examines the records that it has found.
+//! The order in which the background scan reads the records of crashed requests.
 //!
-//! A crash loop can block so many keys that reading them takes an hour. So the records wait in three queues, called
-//! *lanes*, and the scan examines a batch of each in turn. Neither a long lane nor one whose lookups fail can then
-//! starve another.
+//! A crash loop can leave so many records that reading them takes an hour. Most of them only need to be reported. But
+//! one may be a half-finished payment, whose *recovery* (the user's function that finishes it) can only be scheduled
+//! after the record has been read.
 //!
-//! One read is enough to schedule a record's recovery, however late that is due. Until the recovery has ended, the
-//! record gives way to those that still need their read. So a backlog can delay a recovery, but not starve it.
+//! So the records wait in three queues, called *lanes*, and the scan reads a batch of each in turn. Neither a long lane
+//! nor one whose lookups fail can then starve another.
+//!
+//! One read is enough to schedule a recovery, however late that is due. Until the recovery has ended, the record moves
+//! to the least urgent lane. So a backlog can delay a recovery, but not starve it.
 
 use std::{
     cmp::Reverse,
@@ -18,14 +21,16 @@ use crate::{
     store::{RecordId, Summary},
 };
 
-/// One of the queues in which records wait to be examined, from the most urgent to the least.
+/// One of the queues in which records wait to be read.
+///
+/// The variants are declared from the most urgent to the least, and [`Lane::is_more_urgent_than`] relies on that order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
-    /// Records whose work a recovery may be able to finish, and that have no recovery scheduled.
+    /// Records that may be half-finished requests, and that have no recovery scheduled.
     Recoverable,
-    /// New or changed records whose listing suggests no such work. Most are blocked keys without steps.
+    /// New or changed records that do not look half finished in the store's listing. Most only need to be reported.
     Unread,
-    /// Records that wait for their scheduled recovery, a retry or an operator, or whose run may be alive.
+    /// Records that wait for their scheduled recovery, a retry or an operator, or whose handler may still be running.
     Waiting,
 }
 
@@ -42,7 +47,8 @@ pub(super) struct Lanes {
 /// The position of a record in [`Lane::Unread`]. The fields are compared in order, and the lowest value goes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct UnreadOrder {
-    /// The longest step list goes first, so that a payment does not wait behind thousands of keys without steps.
+    /// The size of the record's saved steps (calls to other services). The largest goes first, so that a payment does
+    /// not wait behind thousands of records without steps.
     steps_len: Reverse<Option<u64>>,
     /// Among step lists of equal length, the youngest record goes first.
     age: Option<Duration>,
@@ -53,13 +59,18 @@ struct UnreadOrder {
 /// Identifies a record as a listing shows it.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct ListedId {
-    /// The scope, or `None` if it is so long that a SQL store has saved only its digest.
+    /// The user or tenant that the key belongs to, or `None` if that is so long that a SQL store has saved only its
+    /// hash.
     pub(super) scope: Option<Scope>,
     pub(super) key: IdempotencyKey,
 }
 
 impl Lane {
     pub(super) const ALL: [Self; 3] = [Self::Recoverable, Self::Unread, Self::Waiting];
+
+    pub(super) fn is_more_urgent_than(self, other: Self) -> bool {
+        self < other
+    }
 }
 
 impl Lanes {

@@ -1,10 +1,18 @@
-//! Starts each scheduled [recovery](../../../../ARCHITECTURE.md#glossary) when it is due.
+//! Starts each scheduled recovery when it is due, and limits how many run at once.
 //!
-//! The scan's examiner adds a [`RecoveryJob`] to the [`Queue`], and keeps a [`Ticket`] for it. The queue runs each job
-//! in a task of its own. It protects the services that the recovery functions call, and the functions from each other:
+//! A *recovery* calls one of the user's *recovery functions* to finish a crashed request. After an outage, thousands
+//! can be due at once, and the payment gateway that they call may still be struggling. So the [`Queue`] has these
+//! rules:
 //!
-//! * Only a few jobs run at a time, and the functions share those slots, so one whose calls hang cannot take them all.
+//! * At most [`SLOTS`] jobs run at a time.
+//! * The functions share those slots. If all calls of the refund function hang, the booking function still gets some.
 //! * After a failure, jobs start one by one with a short gap, which shrinks with each success.
+//!
+//! ```text
+//! Queue::add --> Jobs::scheduled --(due)--> FunctionJobs::due --(a slot is free)--> its own task
+//! ```
+//!
+//! The background scan adds each [`RecoveryJob`], and gets a [`Ticket`] with which it can watch or cancel the job.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +30,7 @@ use tokio::{
 
 use super::targets::ScanTargets;
 use crate::{
-    run::recovery::{JobOutcome, RecoveryJob},
+    run::recovery::job::{JobOutcome, RecoveryJob},
     store::Token,
 };
 
@@ -44,15 +52,26 @@ pub(super) struct Queue {
     /// Wakes [`Queue::run`] when a job has been added or has ended.
     changed: Notify,
     /// The current time between two starts.
+    ///
+    /// It only sets the pace and guards no other data. So `Relaxed` is enough, and a lost update does no harm.
     gap_millis: AtomicU32,
 }
 
 /// The handle of a job in the [`Queue`]. Dropping it cancels the job, unless that has started.
+///
+/// The ticket and the job's [`Entry`] share one flag, whose reference counts carry two further signals:
+///
+/// | state | meaning |
+/// | --- | --- |
+/// | the flag is `true` | The job has started. |
+/// | the entry's `Weak` cannot be upgraded | The ticket was dropped, so the job is cancelled. |
+/// | the ticket's `Arc` has no `Weak` | The entry was dropped, so the job has ended. |
 pub(super) struct Ticket {
-    /// The fencing token that the job replaces.
+    /// The ID of the record's last owner. The job can only get the record while it still has this token.
     pub(super) token: Token,
     due_at: Instant,
-    /// The job's [`Entry`] has the only weak reference to this flag, and keeps it until the job has ended.
+    /// Do not clone or downgrade this anywhere else, because that would break the signals above. It guards no other
+    /// data, so `Relaxed` is enough.
     has_started: Arc<AtomicBool>,
 }
 
@@ -144,6 +163,7 @@ impl Queue {
                 jobs.next_due_at()
             };
 
+            // A change since the lock was released is not lost, because `notify_one` stores a permit.
             if let Some(due_at) = next_due_at {
                 let _ = timeout_at(due_at, self.changed.notified()).await;
             } else {
@@ -230,8 +250,12 @@ impl Jobs {
 
     /// Returns the function whose job starts next, or `None` if no due job can get a slot.
     ///
-    /// The function with the fewest running jobs goes first, and equals take turns. But a function that fails at once
-    /// always has the fewest, and would get every start. So healthy functions go before all others.
+    /// Among those that can, the order is:
+    ///
+    /// 1. Healthy functions first. One that always fails at once has no running jobs, and would otherwise get every
+    ///    start.
+    /// 2. Then the function with the fewest running jobs.
+    /// 3. Then the one that has waited longest since its last start.
     fn choose_function(&mut self, function_count: usize) -> Option<&mut FunctionJobs> {
         let slots = self.slot_usage(function_count);
         self.functions
@@ -264,7 +288,8 @@ impl SlotUsage {
     /// Returns whether this function may start another job.
     ///
     /// A function without a running job may take any free slot. Any other has to leave the reserved slots free, and
-    /// also enough slots for each function with due jobs to reach the same number of running jobs.
+    /// also enough slots for each contender to catch up with it. For example, if A runs 8 jobs, and B runs 3 and has
+    /// more that are due, then A has to leave 5 slots for B.
     fn has_slot_for(&self, function: &FunctionJobs) -> bool {
         if function.running == 0 {
             return self.free > 0;

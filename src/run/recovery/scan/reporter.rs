@@ -1,8 +1,16 @@
-//! Sums up the findings of the [recovery scan](../../../../ARCHITECTURE.md#glossary) in gauges and in a warning.
+//! Sums up the crashed requests that the background scan has found, in gauges and in one warning.
 //!
-//! The scan calls [`Reporter::report`] whenever it has examined records. The gauges count the partially completed,
-//! stuck and blocked keys. The warning says how many records are *overdue*, which means that a retry or a recovery
-//! should have finished them by now. The warnings about single keys come from the examiner.
+//! The scan keeps a [`Finding`] for each such request, and calls [`Reporter::report`] whenever it has read some. The
+//! gauges count three kinds:
+//!
+//! * *Partially completed*: the request has called another service (a *step*) or committed a transaction (a *commit*),
+//!   and has not been finished. [`HalfDone::records`] counts these.
+//! * *Stuck*: no recovery function can finish the request, so it needs a retry or an operator.
+//! * *Blocked*: the handler may not run twice, so its retries are rejected.
+//!
+//! A partially completed request is normal for a few minutes. The warning is about those that are *overdue*, which
+//! means that a retry or a recovery should have finished them by now. It is logged when things get worse, and otherwise
+//! once an hour. The warnings about single keys come from the examiner.
 
 use std::time::Duration;
 
@@ -53,8 +61,8 @@ impl Reporter {
         Self { gauges: HalfDoneGauges::new(), has_meaningful_counts: false, last_warning: None }
     }
 
-    /// Notes that a listing has been read from its beginning to its end.
-    pub(super) fn note_complete_pass(&mut self) {
+    /// Lets [`report`](Self::report) set the gauges even to zero. Call this after a listing has been read to its end.
+    pub(super) fn enable_gauges(&mut self) {
         self.has_meaningful_counts = true;
     }
 
@@ -77,7 +85,9 @@ impl Reporter {
             self.warn_if_due(overdue, counts);
             return;
         }
-        // A record that is in flight may be about to fail again, which is no reason for a new warning.
+        // Nothing is overdue, so the next overdue record should be logged at once. But a record also stops counting
+        // while it is being retried. If that retry fails, it is the same problem as before, and no reason for a new
+        // warning.
         let may_fail_again = findings.iter().any(|finding| finding.status == Status::Undecided);
         if !may_fail_again {
             self.last_warning = None;
@@ -93,6 +103,7 @@ impl Reporter {
         }
         self.last_warning = Some(Warning { overdue, logged_at: Instant::now() });
 
+        // The warning counts only the overdue records, whereas the gauge counts all.
         let counts = HalfDone { records: overdue.records, ..counts };
         if overdue.has_steps {
             observe::emit(&Event::StepsOverdue(counts));

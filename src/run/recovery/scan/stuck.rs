@@ -1,8 +1,21 @@
-//! Detects and reports [stuck keys](../../../../ARCHITECTURE.md#glossary), whose work no recovery can finish.
+//! Detects and reports *stuck* keys: crashed requests that no recovery can finish.
 //!
-//! The scan's examiner looks for an [`Obstacle`] in each partially completed record, and passes it to [`report`]. That
-//! logs the key, and writes the reason to the record as its *stuck mark*, which `idempotency list` shows. The mark is
-//! stored as the record's lifetime, so the next claim removes it.
+//! A handler crashes during a *step*, a call to another service such as a charge. Normally a *recovery*, a call of a
+//! function that the user has registered, repeats the step and finishes the request. An [`Obstacle`] prevents that:
+//!
+//! | reason | situation |
+//! | --- | --- |
+//! | `NoRecovery` | No function is responsible for the request. |
+//! | `StepTooOld` | The gateway may have forgotten the first call, so a repeat could charge twice. |
+//! | `Blocked` | The user has forbidden repeats, with `OnAbandoned::Refuse` or in the `ask` callback. |
+//! | `WrongResult` | An operator has entered (*settled*) the step's result, but with the wrong type. |
+//!
+//! There are two kinds of functions. A `recover_from` function continues the handler, so it is expected to repeat the
+//! step. A `recover` function may do something else, such as a refund.
+//!
+//! The background scan passes each obstacle to [`report`]. That logs the key, and writes the reason to the record as
+//! its *stuck mark*, which `idempotency list` shows. The mark is encoded in the record's lifetime, so the next attempt
+//! removes it by setting a new lifetime.
 
 use std::time::Duration;
 
@@ -29,8 +42,8 @@ use crate::{
     },
 };
 
-/// Outer work that has not retried its nested key for this long has stopped. This is twice the longest backoff between
-/// two recoveries.
+/// After this time without a retry of a [nested job](awaits_outer_work), the request around it counts as having
+/// stopped. This is twice the longest delay between two recoveries of that request.
 const OUTER_WORK_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// What keeps a recovery from finishing a record.
@@ -38,8 +51,9 @@ pub(super) struct Obstacle<'a> {
     reason: Stuck,
     /// The name of the step that is in the way, if the reason concerns one step.
     step: Option<&'a str>,
-    /// Whether a recovery has already failed at that step, so that no further recovery starts. Only an actual call
-    /// confirms an obstacle, because the recovery function may skip the step.
+    /// Whether a recovery has already failed at that step, so that no further recovery starts.
+    ///
+    /// Until then the obstacle is only a prediction, because the recovery function may skip the step.
     pub(super) is_confirmed: bool,
 }
 
@@ -60,7 +74,7 @@ impl<'a> Obstacle<'a> {
     ) -> Option<Self> {
         let obstacles = abandoned.steps.iter().filter_map(|step| Self::of_step(step, abandoned, policy, function_name));
 
-        // A confirmed obstacle takes precedence, because it stops further recoveries.
+        // This takes the first confirmed obstacle, because that stops further recoveries, or else the first of all.
         if let Some(obstacle) = obstacles.min_by_key(|obstacle| !obstacle.is_confirmed) {
             return Some(obstacle);
         }
@@ -78,7 +92,8 @@ impl<'a> Obstacle<'a> {
         policy: &Policy,
         function_name: &str,
     ) -> Option<Self> {
-        // Each command of an operator allows one more try, for example with a corrected function.
+        // A recovery sets `Rejected` on the step that it could not get past. If an operator has resumed the request
+        // since, perhaps after deploying a fix, it gets one more try.
         let is_confirmed = step.flags.has(Flag::Rejected) && !abandoned.record.is_resumed();
         let obstacle = |reason| Self { reason, step: Some(step.name()), is_confirmed };
 
@@ -86,28 +101,31 @@ impl<'a> Obstacle<'a> {
             return Some(obstacle(Stuck::WrongResult));
         }
 
-        // The other reasons forbid repeating a step, so they matter only if the work needs that step.
+        // The other reasons forbid repeating a step, so they only concern one whose outcome is unknown. `Tolerated`
+        // means that the handler has already continued without the step, so nothing has to repeat it.
         let needs_repeat = step.is_in_doubt() && !step.flags.has(Flag::Tolerated);
         if !needs_repeat {
             return None;
         }
 
-        // A policy has at most one `recover` function, which is the one without a decision.
+        // `kind(None)` is the layer's only `recover` function. Any other name belongs to a `recover_from` function.
         let is_recover_from = policy.kind(None).is_none_or(|kind| *kind.name != *function_name);
         if is_recover_from && matches!(policy.retries, Retries::Refuse) {
             return Some(obstacle(Stuck::Blocked));
         }
 
         // A `recover` function need not call the step at all, so its age counts only after a recovery has tried.
-        let is_called = is_recover_from || is_confirmed;
-        if is_called && is_too_old_to_repeat(step, abandoned, policy) {
+        let may_be_called = is_recover_from || is_confirmed;
+        if may_be_called && is_too_old_to_repeat(step, abandoned, policy) {
             return Some(obstacle(Stuck::StepTooOld));
         }
         None
     }
 }
 
-/// Returns whether the record is that of a nested key, which the outer work keeps retrying and can still finish.
+/// Returns whether the record is that of a `Once` job inside another request, which is still expected to finish it.
+///
+/// Such a *nested* job needs no recovery of its own, because each retry of the outer request calls it again.
 pub(super) fn awaits_outer_work(abandoned: &AbandonedRecord, policy: &Policy) -> bool {
     let is_still_retried = abandoned.abandoned_for < policy.recover_after.saturating_add(OUTER_WORK_TIMEOUT);
     abandoned.record.token.is_nested()
@@ -120,11 +138,14 @@ fn stops_outer_work(step: &StoredStep, abandoned: &AbandonedRecord, policy: &Pol
     if step.is_in_doubt() && is_too_old_to_repeat(step, abandoned, policy) {
         return true;
     }
-    // An attempt has run since an operator settled the step, and has not been able to read the result.
+    // An attempt removes `Settled` when it reads the operator's result, and any attempt ends `is_resumed`. So one has
+    // run, and has not been able to read the result.
     step.flags.has(Flag::Settled) && !abandoned.record.is_resumed()
 }
 
-/// Returns whether a step is older than `repeat_steps_for`. Even an undated step began before its record was abandoned.
+/// Returns whether a step is older than the option `repeat_steps_for`.
+///
+/// A step may have no start time. But it began before its record was abandoned, so it is at least that old.
 fn is_too_old_to_repeat(step: &StoredStep, abandoned: &AbandonedRecord, policy: &Policy) -> bool {
     abandoned.abandoned_for >= policy.repeat_steps_for
         || step.begun_at.is_some_and(|begun_at| begun_at <= clock::ago(policy.repeat_steps_for))
@@ -147,9 +168,10 @@ pub(super) async fn report(
         engine.warnings.emit(&Event::KeyStuck { id: &abandoned.id, reason: reason.name(), step });
     }
 
-    // A mark would keep a record that its layer wants to expire.
+    // The mark replaces the record's lifetime, so it would keep a record forever that is meant to expire.
     let has_ttl = matches!(Kept::of(&finding.summary), Kept::For(_));
-    // Marks only increase, so that scans with different options converge on one reason.
+    // Instances with different options can find different reasons, and would overwrite each other's marks forever. So a
+    // mark only replaces one that is lower in the order of `Stuck`, which is the order of the table above.
     let raises_mark = finding.stuck_mark(&abandoned.record).is_none_or(|mark| mark < reason);
     if has_ttl || !raises_mark {
         return;

@@ -1,8 +1,12 @@
-//! The layers and `Once`s that share a [recovery scan](../../../../ARCHITECTURE.md#glossary).
+//! The layers and `Once`s that share one background scan for crashed requests.
 //!
-//! A layer and the layers derived from it have one scan, but each has an engine with its own options and recovery
-//! functions. A record does not say which of them has written it. So the scan asks [`ScanTargets`] which engine has a
-//! record's recovery function, and otherwise for the value of an option that is safe for all of them.
+//! An application often configures one layer, and derives others from it: one with a longer retention for payments,
+//! say, and one with a *recovery function* that finishes crashed orders. They share a store and a scan. Each of them is
+//! a *target* of that scan, and has an *engine* with its own options (a [`Policy`]).
+//!
+//! A stored record does not say which layer has written it. At most it names a recovery function. So the scan asks
+//! [`ScanTargets`] which target has that function. For everything else, it asks for the value of an option that is safe
+//! for all targets, such as the longest retention.
 
 use std::{
     collections::BTreeSet,
@@ -30,7 +34,9 @@ pub(super) struct ScanTargets {
 }
 
 impl ScanTargets {
+    /// Adds a target, and wakes the scan if that brings a new recovery function.
     pub(super) fn add(&self, target: &Arc<ScanTarget>) {
+        // This comes before the lock, which `responsible_for` takes too, and before the target itself is in the list.
         let kinds = &target.coordinator.policy.recoveries;
         let has_new_function = kinds.iter().any(|kind| self.responsible_for(&kind.name).is_none());
 
@@ -66,15 +72,16 @@ impl ScanTargets {
 impl ScanTargets {
     /// Returns the target that runs the recovery function with this name.
     ///
-    /// If several have that function, the longest retention is safe for the records of all of them. Among equals, the
-    /// latest revision has the complete configuration.
+    /// If several have that function, the one with the longest retention is chosen, so that no recovered response
+    /// expires too early. Among equals, the one that has had the most setters applied (`revision`) has the complete
+    /// configuration.
     pub(super) fn responsible_for(&self, function_name: &str) -> Option<Arc<ScanTarget>> {
         self.with_function(function_name).max_by_key(|target| (target.coordinator.policy.retention, target.revision))
     }
 
-    /// Returns the store's transactions, if an engine in transactional mode has the recovery function with this name.
+    /// Returns the store's transactions, if any target with this recovery function gives its handlers a transaction.
     ///
-    /// Any record may come from that engine, so the function needs a transaction whichever engine runs it.
+    /// Any record may come from that target, so the function needs a transaction whichever target runs it.
     pub(super) fn transactions_for(&self, function_name: &str) -> Option<Arc<dyn TransactionalStore>> {
         self.with_function(function_name).find_map(|target| target.coordinator.transactions.clone())
     }
@@ -96,11 +103,14 @@ impl ScanTargets {
 
 /// The options of all engines together.
 impl ScanTargets {
-    /// Returns the time between two rounds of the scan, and between the starts of two passes over a listing.
+    /// Returns how often the scan looks at its records again, and starts to list them anew.
+    ///
+    /// That is the shortest delay before a recovery (`recover_after`), but at most [`LONGEST_SCAN_PAUSE`].
     pub(super) fn scan_interval(&self) -> Duration {
         self.map_policies(|policy| policy.recover_after).fold(LONGEST_SCAN_PAUSE, Duration::min)
     }
 
+    /// Returns the longest time for which a crashed request can still look as if it were running.
     pub(super) fn longest_lease(&self) -> Duration {
         self.map_policies(|policy| policy.lease).max().unwrap_or_default()
     }
@@ -109,13 +119,14 @@ impl ScanTargets {
         self.map_policies(|policy| policy.retention).max().unwrap_or_default()
     }
 
-    /// Returns the longest retention among the engines whose abandoned keys expire, or `None` if no engine's do.
+    /// Returns the longest retention among the targets whose crashed requests expire, or `None` if there is no such
+    /// target. Under `OnAbandoned::Refuse` and `ask`, they never expire.
     pub(super) fn longest_expiring_retention(&self) -> Option<Duration> {
         let retentions = self.map_policies(|policy| (!policy.retries.needs_settling()).then_some(policy.retention));
         retentions.flatten().max()
     }
 
-    /// Returns the retentions of the engines that run a request at most once.
+    /// Returns the retentions of the *plain* targets, which run a request at most once.
     pub(super) fn plain_retentions(&self) -> BTreeSet<Duration> {
         let retentions = self.map_policies(|policy| policy.retries.is_at_most_once().then_some(policy.retention));
         retentions.flatten().collect()
@@ -126,14 +137,16 @@ impl ScanTargets {
         self.live_targets().iter().any(|target| target.coordinator.policy.retries.needs_settling())
     }
 
-    /// Returns how the engines block the retries of an interrupted plain run, or `None` if none of them does.
+    /// Returns how the retries of a crashed request are blocked because it may run only once, or `None` if they are
+    /// not.
     ///
-    /// The block is final only if no engine still expects that the run may be alive.
+    /// The block is final only if no target still expects that the handler may be alive.
     pub(super) fn block_of(&self, record: &Record, abandoned_for: Duration) -> Option<Block> {
-        // The record may be that of a resumable run on the same store, which a retry resumes.
+        // The record may come from a layer on the same store whose retries continue the request.
         if !shows_plain_run(record) {
             return None;
         }
+        // `max` relies on the order of the variants: `Block::MayBeAlive` is greater than `Block::Final`.
         self.map_policies(|policy| at_most_once_block(record, abandoned_for, policy)).flatten().max()
     }
 

@@ -1,9 +1,19 @@
-//! Pages through one of the store's listings again and again, to find abandoned records.
+//! Pages through the store again and again, to find the records of crashed requests.
 //!
-//! The [recovery scan](../../../../ARCHITECTURE.md#glossary) has a [`Walk`] for each [`Listing`]. It always lists all
-//! records, but that takes hours in a large table. So a SQL store also *marks* the records that may have unfinished
-//! work, and has further listings that an index finds quickly. Each walk decides when its next page is due, so that the
-//! scan leaves the store to the application most of the time.
+//! A background scan has to find a few such *abandoned* records among millions of completed ones. Listing all records
+//! works on every store, but takes hours in a large table. So SQL stores offer shortcuts, and the scan has one [`Walk`]
+//! for each query, or [`Listing`]. One trip from a listing's first page to its last is a [`Pass`].
+//!
+//! The shortcuts all use the index on `purge_at`, the time at which a row may be deleted:
+//!
+//! * The store *marks* a record that may be half finished, by setting its `purge_at` decades ahead ([`MARKED`]).
+//! * An unmarked record has a `purge_at` of its creation plus its *retention*. So a range of `purge_at` selects the
+//!   records of a certain age.
+//!
+//! A request creates its record with a *claim*, and owns it for the time of a *lease*, which it renews while it runs.
+//! So a record counts as abandoned only one lease after the crash.
+//!
+//! Each walk decides when its next page is due, so that the scan leaves the store to the application most of the time.
 
 use std::time::Duration;
 
@@ -36,14 +46,15 @@ const MAX_SLEEP: Duration = Duration::from_secs(5);
 const FALLBACK_PAGE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Speeds a fallback listing up in a large table: the time between two pages is at most this time divided by the number
-/// of pages so far. A million records then take half a day, and ten million take a day.
+/// of pages so far. That is less than [`FALLBACK_PAGE_INTERVAL`] from page 360 on. A million records then take half a
+/// day, and ten million take a day.
 const FALLBACK_TIME_SCALE: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// How far the first pass over [`Listing::New`] looks back. That covers the crash before a restart.
 const FIRST_LOOKBACK: Duration = Duration::from_secs(10 * 60);
 
-/// How much further [`Listing::Earlier`] looks back. Another instance that had backed off may have been stopped before
-/// it read the records of its last hour.
+/// How much further [`Listing::Earlier`] looks back. An idle instance scans only once an hour, and may have been
+/// stopped before it read the records of its last hour.
 const EARLIER_LOOKBACK: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// How far the passes over new records overlap, because a claim and a listing take time.
@@ -54,17 +65,21 @@ const OVERLAP: Duration = Duration::from_secs(5);
 pub(super) enum Listing {
     /// All records. This is the only listing of a store without marks.
     All,
-    /// The records that a SQL store has marked. These include all partially completed records, except those written by
+    /// The records that a SQL store has marked. These include all half-finished requests, except those written by
     /// another version or configuration.
     Marked,
-    /// The records of a SQL store that are kept longer than responses, which is how version 0.1.3 keeps partially
-    /// completed work.
+    /// The records of a SQL store whose `purge_at` is more than one retention away. Version 0.1.3 of this crate had no
+    /// marks, and kept half-finished requests in this way.
     KeptLonger,
-    /// The records that were claimed under this retention since the previous pass, as soon as their first lease has
-    /// ended. PostgreSQL has not marked a plain run that crashed before its first renewal, so only this finds it soon.
+    /// The unmarked records with this retention whose first lease has ended since the previous pass.
+    ///
+    /// PostgreSQL usually marks a record only when its lease is first renewed. Only this listing soon finds a request
+    /// that crashed before that.
     New { retention: Duration },
-    /// The records that were claimed under this retention, and are too old for the first pass over `New`. They get one
-    /// pass in a walk of their own, because hours of traffic would otherwise delay the report of a recent crash.
+    /// The unmarked records with this retention that are too old for the first pass over `New`.
+    ///
+    /// They get one pass in a walk of their own, because hours of traffic would otherwise delay the report of a recent
+    /// crash.
     Earlier { retention: Duration },
 }
 
@@ -76,7 +91,7 @@ pub(super) struct Pass {
     pub(super) number: u64,
 }
 
-/// The options of the scan's engines that a walk depends on.
+/// The options that a walk depends on, combined over all layers (*engines*) that share the scan.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Timing {
     /// The shortest time between the starts of two passes.
@@ -237,6 +252,13 @@ impl Walk {
             },
             Listing::Marked => Part::PurgedIn(MARKED),
             Listing::KeptLonger => Part::PurgedIn(timing.retention..Duration::MAX),
+            // These ages count back from now, but should select the same records on every page. So each bound is the
+            // time elapsed since a fixed instant, plus a constant.
+            //
+            // ```text
+            // older <-- previous pass - lease - OVERLAP ... this pass - lease --> newer
+            //           [           the claims that this pass lists           ]
+            // ```
             Listing::New { retention } => {
                 // A record that is younger than a lease cannot be abandoned yet, so a later pass reads it.
                 let min_age = self.pass_started_at.elapsed() + timing.lease;
@@ -246,6 +268,7 @@ impl Walk {
                 };
                 unmarked_records(min_age, timing.lease + lookback, retention)
             }
+            // This range ends where the first pass over `New` begins, with a small overlap.
             Listing::Earlier { retention } => {
                 let min_age = self.created_at.elapsed() + timing.lease + FIRST_LOOKBACK - OVERLAP;
                 unmarked_records(min_age, min_age + EARLIER_LOOKBACK, retention)
@@ -255,7 +278,8 @@ impl Walk {
 
     /// Moves on after a page that is not the last one.
     fn continue_pass(&mut self, cursor: Cursor, page_started_at: Instant) {
-        // Instances may exit before a pass ends. If each read from the beginning, none would ever reach the end.
+        // Instances may be restarted before a pass ends. If each read from the beginning, none would ever reach the
+        // end. So if the store has more than one page, the first pass continues at a random record.
         let is_very_first_page = self.pass_number == 1 && self.pages_in_pass == 1;
         if self.listing == Listing::All && is_very_first_page {
             self.jump_to_random_position();
