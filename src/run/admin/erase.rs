@@ -1,11 +1,18 @@
-//! An operator's commands for a completed record.
+//! An operator's commands for a *completed* record, which is an idempotency key with its stored response.
 //!
-//! * `erase` removes the stored response, but keeps the record, so a retry still does not run the work again.
-//! * `forget` removes the whole record, so the key counts as new.
-//! * `amend` replaces a stored server error, on behalf of the `settle` command.
+//! | method | used to | a retry then |
+//! | --- | --- | --- |
+//! | `erase` | delete the data in a response | does not run again |
+//! | `erase_scope` | do that for all keys of a user or tenant (a *scope*) | does not run again |
+//! | `forget` | delete the whole record | runs as a new request |
+//! | `replace_response` | correct a stored server error, for the `settle` command | gets the new response |
 //!
-//! Each command reads the record, and then writes with its [fencing token](../../../ARCHITECTURE.md#glossary). So the
-//! write has no effect if the record was replaced in between.
+//! `remove_completed` is the write behind `forget`, which the `release` command uses too.
+//!
+//! Each command reads the record first, and then writes with the record's *fencing token*, the unique ID of the run
+//! that wrote it. If the record was replaced in between, the write has no effect, and returns `Fenced::Lost`.
+//!
+//! The first argument of `with_timeout` only labels a store call in logs and metrics.
 
 use std::{sync::Arc, time::Duration};
 
@@ -77,6 +84,7 @@ impl Coordinator {
             return Err(StoreError::rejected("this store cannot list its records"));
         };
         let mut filter = Filter::new().scope(scope.clone());
+        // This asks the store to report if the server that answers is read-only. See `list_on_primary`.
         filter.primary_check = Some(Arc::default());
 
         let mut erased = Erased::default();
@@ -157,10 +165,14 @@ impl Coordinator {
 
 /// Removing records, and replacing their responses.
 impl Coordinator {
-    /// Removes a completed record. For a nested key, this also removes the copies that outer work keeps of its result.
+    /// Removes a completed record, so that its key counts as new.
+    ///
+    /// If the key is that of a `Once` job inside another request, that request keeps a copy of the result. The copy is
+    /// removed too, because the job would otherwise be restored from it.
     pub(crate) async fn forget(&self, id: &RecordId, as_of: Option<LookedUp>) -> Result<Settled, StoreError> {
         let Some(record) = self.current_record(id).await? else { return Ok(Settled::Absent) };
         let State::Completed(_) = record.state else { return Ok(Settled::unchanged(&record)) };
+        // `as_of` is the attempt that the operator has inspected. The record must still be that one.
         check_lookup(&record, as_of)?;
         check_no_hidden_steps(&record)?;
 
@@ -182,7 +194,7 @@ impl Coordinator {
     }
 
     /// Replaces the response of the completed record that the caller has read, and keeps the new one for `retention`.
-    pub(super) async fn amend(
+    pub(super) async fn replace_response(
         &self,
         id: &RecordId,
         record: &Record,
@@ -193,6 +205,8 @@ impl Coordinator {
             check_not_encrypted(old_response)?;
         }
 
+        // The record gets a new token, so that a command which has read the old response no longer applies. A token
+        // also counts the automatic recoveries of its record, and this is not one.
         let recoveries = 0;
         let new_token = record.token.replacement(recoveries);
         let call = self.store.amend(id, record.token, new_token, new_response, retention);
@@ -201,7 +215,8 @@ impl Coordinator {
             return Ok(Settled::Done);
         }
 
-        // A store that has executed the call twice reports it as lost, although the first execution has succeeded.
+        // A store may send a call again after a broken connection. The second execution then finds the new token and
+        // reports `Lost`, although the first has succeeded. So the record is read to tell.
         let Some(current) = self.current_record(id).await? else { return Ok(Settled::Absent) };
         let is_amended = current.token == new_token && matches!(current.state, State::Completed(_));
         Ok(if is_amended { Settled::Done } else { Settled::unchanged(&current) })
