@@ -1,8 +1,16 @@
 //! The body type of the requests and responses that pass through the layer.
 //!
-//! A [`Body`] either wraps the application's body, or is an [`OwnBody`], whose data the layer has buffered or receives
-//! from another task. `guard` does not know the application's body type, so it returns a [`Content`], which the service
-//! then converts into a `Body`.
+//! The layer passes some bodies on untouched. Others it has buffered to hash or store them, has loaded from its store,
+//! or receives from a task that streams them. A service has only one body type, so [`Body`] covers all of these:
+//!
+//! | type | role |
+//! | --- | --- |
+//! | [`Body`] | the public type: either the application's body or an `OwnBody` |
+//! | [`OwnBody`] | a body whose data the layer holds or receives itself |
+//! | [`Content`] | the same choice as `Body`, for the function `guard`, which does not know the application's type |
+//!
+//! The *replay marker* is the header `Idempotent-Replayed`, which tells a client that it has got a stored response. If
+//! a handler's fresh response has it as a trailer, the layer removes it.
 
 use std::{
     fmt, mem,
@@ -198,7 +206,8 @@ impl OwnBody {
                 if !data.is_empty() {
                     return Poll::Ready(Some(Ok(Frame::data(mem::take(data)))));
                 }
-                // A server that gets the error at once sends neither the earlier data nor the response's head.
+                // A server that gets the error at once sends neither the earlier data nor the response's head. So the
+                // body returns `Pending` once, which lets the server flush them.
                 if !*has_paused {
                     *has_paused = true;
                     cx.waker().wake_by_ref();

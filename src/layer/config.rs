@@ -1,8 +1,13 @@
 //! The configuration of a layer.
 //!
-//! The layer's setters only record `options`, which may include a `preset`. After each change, `resolve` turns the
-//! options into the `rules` that requests follow, and `shared` holds both together with the engine. `warnings` logs the
-//! configuration mistakes that requests reveal, with the help of the tables in `sampling` and `recent`.
+//! ```text
+//! setters --> options --resolve--> rules
+//! ```
+//!
+//! The layer's setters only record `options`, which may include a `preset`: a ready-made configuration for a protocol
+//! such as webhooks. After each change, `resolve` applies the defaults, which gives the `rules` that requests follow.
+//! `shared` holds both for all clones of the layer. `warnings` logs the configuration mistakes that requests reveal,
+//! with the help of the tables in `sampling` and `recent`.
 
 pub(crate) mod options;
 pub(crate) mod preset;

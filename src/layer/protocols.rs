@@ -1,7 +1,7 @@
-//! The details of the protocols that have a preset: HTML forms, gRPC and webhooks.
+//! The details of the protocols for which the layer has a ready-made configuration: HTML forms, gRPC and webhooks.
 //!
-//! These modules read and write the messages of their protocol, for `guard` and `response`. The options and rules of
-//! each preset are in `config::preset`.
+//! These modules read and write the messages of their protocol. The options that each protocol needs are in
+//! `config::preset`.
 
 pub(crate) mod form;
 pub(crate) mod grpc;

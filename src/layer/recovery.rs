@@ -1,9 +1,12 @@
-//! Adapts the application's [recovery](../../ARCHITECTURE.md#glossary) functions to the engine.
+//! Connects the user's `recover` function to the engine.
 //!
-//! The engine knows nothing about HTTP, so it needs each function's response already classified and encoded for the
-//! store. That depends on the layer's rules, which may still change after the setter. So this module returns a function
-//! that creates the [`Recovery`] from the final rules. This file serves `recover`, and `decision` serves
-//! `recover_from`.
+//! A handler may charge a card, and its process may die before it books the order. If the client never retries, a
+//! *recovery* function finishes or undoes that work in the background. Its response is stored, in case a retry does
+//! come.
+//!
+//! The engine, which calls the function, knows nothing about HTTP. It needs the response already checked and encoded
+//! for the store. That depends on the layer's [`Rules`], which a later setter may still change. So this module returns
+//! a function that creates the [`Recovery`] from the final rules. `decision` does the same for `recover_from`.
 
 #[cfg(any(feature = "actix-web", feature = "axum"))]
 pub(super) mod decision;
@@ -48,7 +51,8 @@ where
 
 /// Awaits the response of a `recover` function, and encodes it for the store.
 ///
-/// Fails if the response is retryable, or has an `Outcome` that forbids storing it. The work then stays unfinished.
+/// A stored response is final. So this fails for one that asks for a retry, such as a 503, or that has an `Outcome`
+/// which forbids storing it. The work then stays unfinished.
 // The future is boxed, so that applications do not compile it again for each function.
 fn encode_if_final(
     rules: Arc<Rules>,

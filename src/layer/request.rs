@@ -1,8 +1,11 @@
-//! What the layer reads from a request: its key, its [scope](../../ARCHITECTURE.md#glossary), its body and its
-//! fingerprint.
+//! What the layer reads from a request to tell a retry from a new request.
 //!
-//! The scope and the key select a record in the store, and the fingerprint shows whether that record was created for
-//! the same request. `guard::read` calls these modules before the record is claimed.
+//! * `key_source` finds the idempotency key, which a client repeats in each retry.
+//! * `scope` finds the user or tenant that the key belongs to. Scope and key select a record in the store.
+//! * `upload` buffers the body.
+//! * `fingerprinter` hashes the request. That hash shows whether the record was created for the same request.
+//!
+//! `guard::read` calls these modules before the first store call.
 
 pub(crate) mod fingerprinter;
 pub(crate) mod key_source;

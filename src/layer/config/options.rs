@@ -1,7 +1,8 @@
 //! The options of a layer as its setters have recorded them, before any default applies.
 //!
-//! Many defaults depend on the preset or the mode, which a later setter may choose. So an option that the user has not
-//! set stays empty here, and `resolve` fills it in.
+//! Many defaults depend on a setter that may be called later. For example, the *preset* `grpc`, a ready-made
+//! configuration for that protocol, raises the default of `request_limit`. So an option that the user has not set stays
+//! empty here, and `resolve` fills it in.
 
 use std::time::Duration;
 
@@ -15,13 +16,14 @@ use crate::{
     run::{Function, Recovery},
 };
 
-/// Creates a recovery from the layer's resolved rules, which decide how the recovery's response is stored.
+/// Creates a recovery, which finishes interrupted requests in the background. It needs the layer's final rules, because
+/// they decide how its response is stored.
 pub(crate) type CreateRecovery = dyn Fn(Rules) -> Recovery + Send + Sync;
 
 /// What the user has set on a layer. A field without a comment holds the value of the setter with the same name.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Options {
-    /// The options of the engine, which `Once` has too.
+    /// The options that are not about HTTP, such as timeouts. `Once`, the API for jobs and messages, has them too.
     pub(crate) run: RunOptions,
     /// The preset, of which a layer has at most one.
     pub(crate) preset: Option<Preset>,

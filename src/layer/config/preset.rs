@@ -1,7 +1,14 @@
-//! The presets, each of which configures a layer for one protocol: webhooks, agentic commerce, gRPC or HTML forms.
+//! The *presets*: ready-made configurations for webhooks, the Agentic Commerce Protocol, gRPC and HTML forms.
 //!
-//! A preset's setter only records a [`Preset`]. `resolve` asks that preset for its [`PresetOptions`], and combines them
-//! with the options of the user.
+//! For example, a webhook has no `Idempotency-Key` header, and its sender redelivers it for days. So that preset takes
+//! the event's ID as the key, and remembers it for longer. A preset's setter only records a [`Preset`]. `resolve` asks
+//! it for its [`PresetOptions`], and combines them with the options of the user.
+//!
+//! The options use these terms:
+//!
+//! * The *scope* is the caller that a key belongs to, so that two callers can use the same key.
+//! * The *fingerprint* is a hash of the parts of a request that a retry has to repeat.
+//! * A *replay* is the stored response that a retry gets, and the *retention* is how long that response is kept.
 
 use std::{sync::Arc, time::Duration};
 
@@ -52,13 +59,13 @@ pub(super) struct PresetOptions {
     pub(super) default_wait: Option<Duration>,
     /// The largest request body, unless the user sets `request_limit` before or after the preset.
     pub(super) default_request_limit: Option<usize>,
-    /// The mode that the preset includes. The user can only choose a stronger one.
+    /// The group of defaults that the preset includes, such as `recommended`. The user can only choose a stronger one.
     pub(super) min_set_up: SetUp,
     /// Who sends the requests, if that is not an ordinary client.
     pub(super) sender: Option<Sender>,
     /// Whether a request without a key is rejected.
     pub(super) require_key: bool,
-    /// Whether a validation error must never release the key, in any mode.
+    /// Whether a validation error must never free the key for a corrected request, as `recommended` would let it.
     pub(super) forbids_corrections: bool,
     /// The rules that no setter can change.
     pub(super) protocol: Protocol,
@@ -66,7 +73,8 @@ pub(super) struct PresetOptions {
 
 /// The options whose effect depends on whether they are set before or after a preset.
 ///
-/// That precedence must not change, because it determines the scope, the key and the fingerprint of stored records.
+/// That precedence must not change. It determines under which scope, key and fingerprint a response is stored, so a
+/// retry after an upgrade would otherwise miss its response, or be rejected.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Replaceable {
     pub(crate) methods: Option<Vec<Method>>,
@@ -153,8 +161,8 @@ impl PresetOptions {
             protocol: Protocol {
                 scope_has_path: true,
                 echoes_key: true,
-                // Section 3.1 requires JSON. Like a request without a key, a request of another type does not count as
-                // the original request of section 6.3.
+                // Section 3.1 requires JSON. A request of another type is invalid, like one without a key. It does not
+                // count as the "original request" of section 6.3, so the client may correct it under the same key.
                 needs_json: true,
                 final_statuses: FinalStatuses::AllBut5xx,
                 rejection_format: RejectionFormat::FlatJson,

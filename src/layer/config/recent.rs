@@ -1,8 +1,10 @@
 //! Remembers the bodies of recent webhooks, so that `warnings` can report an ID that is used for two events.
 //!
-//! The stored record cannot reveal that, because the [fingerprint](../../../ARCHITECTURE.md#glossary) of a webhook does
-//! not include its body. Some senders change the body when they redeliver an event, and the keys of steps, which depend
-//! on the fingerprint, must stay the same.
+//! Suppose that the user takes the order's ID for the event's ID. "Order paid" and "order refunded" then count as one
+//! event, and the second is silently skipped. The store cannot reveal that, because it keeps no hash of a webhook's
+//! body: some senders change the body when they redeliver an event. So this table keeps such hashes in memory.
+//!
+//! It only serves a warning, so it may forget deliveries.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -45,6 +47,7 @@ impl RecentBodies {
         let entry = (id_hash & ID_BITS) | (body_hash >> 32);
 
         let slots = self.slots.get_or_init(|| (0..SLOTS).map(|_| AtomicU64::new(0)).collect());
+        // `Relaxed` is enough, because the word is the whole entry, and no other memory depends on it.
         let previous = slots[id_hash as usize % SLOTS].swap(entry, Relaxed);
 
         if previous == entry {

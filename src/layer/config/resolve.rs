@@ -1,9 +1,17 @@
-//! Resolves a layer's options into the rules that its requests follow.
+//! Turns the options that the user has set on a layer into the rules that its requests follow.
 //!
-//! Each value comes from the first of these that has one: the user, the preset, the mode and the default. For the
-//! options in [`Replaceable`], the preset also overrides what the user has set before it.
+//! Each value comes from the first of these that has one:
 //!
-//! `Shared` calls [`resolve`] after every setter. The engine's part is resolved by `crate::options`, as for a `Once`.
+//! 1. The user's own setter.
+//! 2. The *preset*, a ready-made configuration for a protocol, such as `webhook` or `grpc`.
+//! 3. The [`SetUp`], a group of defaults that the user chooses with `recommended` or `resumable`.
+//! 4. The default.
+//!
+//! For the options in [`Replaceable`], the order of the calls matters too. In `.scope(a).webhook(..)`, the preset
+//! replaces the scope `a`. In `.webhook(..).scope(a)`, it is the other way round.
+//!
+//! `Shared` calls [`resolve`] after every setter. The result has two parts: the [`Rules`] for HTTP, and the [`Policy`]
+//! of the *engine*, which reserves idempotency keys and stores responses. `crate::options` resolves the policy.
 
 use std::time::Duration;
 
@@ -40,7 +48,7 @@ pub(super) struct Resolved {
     pub(super) rules: Rules,
     /// The rules for the engine.
     pub(super) policy: Policy,
-    /// The layer's recovery functions for partially completed work, combined into one.
+    /// The user's functions that finish interrupted requests in the background, combined into one.
     pub(super) recovery: Option<Recovery>,
 }
 
@@ -50,8 +58,9 @@ pub(super) fn resolve(options: &Options, engine: &Engine) -> Resolved {
     let sender = preset_options(options).sender.unwrap_or(Sender::Client);
     let is_transactional = engine.transactions.is_some();
 
-    // The rules depend on the policy's lease, the recovery on the rules, and the rest of the policy on the recovery. So
-    // the policy is resolved twice.
+    // The parts depend on each other in a chain: lease -> rules -> recovery -> policy. The lease, which is how long a
+    // key stays reserved without a renewal, is itself a part of the policy. So the policy is resolved twice, and the
+    // first result only supplies the lease.
     let lease = options::resolve(&run, sender, &*engine.store, is_transactional).lease;
     let rules = resolve_rules(options, engine, run.set_up, lease);
     run.recover = options.recover.iter().map(|create| (create.0)(rules.clone())).reduce(Recovery::merge);
@@ -63,10 +72,12 @@ pub(super) fn resolve(options: &Options, engine: &Engine) -> Resolved {
 /// Combines the engine options of the user and the preset. The result does not include the layer's recovery.
 pub(crate) fn run_options(options: &Options) -> RunOptions {
     let preset = preset_options(options);
-    // `None` is less than any duration, so this also works if only one of the two is set.
+    // A preset raises an earlier retention to its minimum, and only a later one can be shorter. `None` is less than any
+    // duration, so `max` also works if only one of the two is set.
     let raised_retention = options.before_preset.retention.max(preset.min_retention);
 
     RunOptions {
+        // `SetUp` is ordered `New < Recommended < Resumable`, and each includes those before it.
         set_up: options.run.set_up.max(preset.min_set_up),
         retention: options.after_preset.retention.or(raised_retention),
         wait: options.run.wait.or(preset.default_wait),
@@ -90,7 +101,8 @@ fn resolve_rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Durat
     let scope = levels.iter().find_map(|level| level.scope.clone());
     let fingerprint = levels.iter().find_map(|level| level.fingerprint.clone());
 
-    // A level that names only headers also overrides the key source of a lower level.
+    // Both options say where the key is, so they are decided together. If the user names key headers after a preset
+    // that reads the key from the body, the preset's source must no longer apply.
     let key_level = levels.iter().find(|level| level.key_source.is_some() || level.key_headers.is_some());
     let key_source = key_level.and_then(|level| level.key_source.clone());
 
@@ -102,6 +114,7 @@ fn resolve_rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Durat
     let is_encrypted = engine.store.fingerprint_keys().is_some_and(|keys| keys.current().is_some());
     let stores_readable_cookies = !is_encrypted && !omitted_headers.names.contains(&SET_COOKIE);
 
+    // This includes a resumable layer.
     let is_recommended = set_up >= SetUp::Recommended;
     let stream_patience = lease.min(MAX_STREAM_PATIENCE);
 
@@ -135,15 +148,15 @@ fn resolve_rules(options: &Options, engine: &Engine, set_up: SetUp, lease: Durat
 
 /// Returns how long an incomplete response is buffered before it is streamed, unless the user has set that time.
 fn default_response_time(engine: &Engine, stream_patience: Duration) -> Duration {
-    // Transactional mode buffers for longer, because a response that streams has to commit first, and cannot be
-    // replayed.
+    // If the handler writes in the layer's transaction, that transaction has to commit before a stream starts. The same
+    // commit stores the response, so a retry cannot get a streamed body. Waiting longer makes that rarer.
     if engine.transactions.is_some() {
         return stream_patience;
     }
     stream_patience.min(DEFAULT_RESPONSE_TIME)
 }
 
-/// The headers that a replay omits, and who has decided about `Set-Cookie`.
+/// The headers that are left out of the stored response that retries get, and who has decided about `Set-Cookie`.
 struct OmittedHeaders {
     names: Vec<HeaderName>,
     /// Whether `Set-Cookie` is omitted only because that is the default, so the user may not know of it.

@@ -1,6 +1,11 @@
 //! Selects the first requests of each route for a check that is too expensive for all of them.
 //!
-//! `warnings` uses a [`Sampler`] to look for passwords in request bodies, and to log a warning only once per route.
+//! For example, `warnings` searches request bodies for passwords. A route such as `POST /users` always gets similar
+//! bodies, so a [`Sampler`] selects only its first hundred. It also has a flag for each route, so that the warning is
+//! logged only once.
+//!
+//! The table has a fixed size, because clients can invent any number of paths. It only serves warnings, so it does no
+//! harm if two routes share a slot.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -51,6 +56,7 @@ impl Sampler {
         method.hash(&mut hasher);
         let slot = self.find_or_occupy_slot(hasher.finish());
 
+        // The count stops at its limit. `Relaxed` is enough, because no other memory depends on it.
         let increment = |samples: u8| (samples < SAMPLES_PER_ROUTE).then(|| samples + 1);
         let is_sample = slot.samples.fetch_update(Relaxed, Relaxed, increment).is_ok();
         is_sample.then_some(&slot.is_reported)

@@ -1,10 +1,16 @@
-//! Describes the layer in an OpenAPI document, as a utoipa modifier.
+//! Describes the idempotency layer in an OpenAPI document, as a utoipa modifier.
 //!
-//! Each operation that the layer [guards](../../../ARCHITECTURE.md#glossary) gets three additions: the header for the
-//! key, the header that marks a replay, and the layer's rejections. The rejections are built by the same code that
-//! responds to requests, so the document follows the layer's profile, preset and `rejection_response` function.
+//! Middleware is invisible to utoipa, so a generated client would know neither the header to send nor the errors to
+//! expect. `modify` therefore gives each operation that the layer *guards*, which means deduplicates, three additions:
 //!
-//! Nothing that the application has documented is removed.
+//! 1. [`add_key_parameter`] adds the request header for the idempotency key.
+//! 2. [`add_replay_header`] adds the response header that marks a *replay*, the stored response that a retry gets.
+//! 3. [`add_rejections`] adds the layer's own errors, such as the 409 for a duplicate of a running request.
+//!
+//! [`describe_rejections`] builds those errors with the same code that responds to requests, so the document shows them
+//! in the format that this layer really sends. Nothing that the application has documented is removed.
+//!
+//! In utoipa, `RefOr::T` is an item that is written out, and `RefOr::Ref` is a `$ref` to one.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -39,11 +45,11 @@ const PROBLEM_SCHEMA: &str = "IdempotencyProblem";
 
 const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
 
-/// The heading above the layer's rejections in the description of a response. It also shows that an operation is
-/// already documented.
+/// The heading above the layer's rejections in the description of a response. [`is_documented`] searches for it, so
+/// that a second call of `modify` adds nothing.
 const REJECTIONS_HEADING: &str = "Idempotency:\n";
 
-/// The retentions, in whole hours, that the description of the key header mentions.
+/// The description of the key header says for how many hours a response is kept, but only if that is in this range.
 const MENTIONED_HOURS: Range<u64> = 1..10_000;
 
 const SECONDS_PER_HOUR: u64 = 60 * 60;
@@ -272,16 +278,17 @@ fn can_occur(rejection: &Rejection, shared: &Shared) -> bool {
         Rejection::BadSignature => is_webhook,
         Rejection::NotReplayable { .. } | Rejection::Mismatch => !is_webhook,
         Rejection::UnknownCaller => !is_webhook && rules.scope.is_some(),
+        // The retry of an interrupted request gets this, unless the layer runs the handler again.
         Rejection::OutcomeUnknown => !policy.retries.reruns(),
         Rejection::StoreFull => policy.outage == OnOutage::Refuse,
         Rejection::TooManyRuns => policy.max_runs.is_some(),
         Rejection::TimedOut => policy.run_timeout.is_some(),
         // Only the application knows the statuses of its custom rejections.
         Rejection::Custom { .. } => false,
-        // Any handler may use steps or receipts.
+        // This follows work that is left half done, and the options do not show whether a handler can do that.
         Rejection::NotCommitted => true,
-        // Even a layer that fails open sends this. If the store has reported another run and then fails, the request
-        // must not run concurrently with that run.
+        // Even a layer that otherwise proceeds without its store sends this. If the store has reported a running
+        // request with the same key and then fails, the duplicate must not run beside it.
         Rejection::StoreUnavailable => true,
         Rejection::KeyMalformed(_)
         | Rejection::BodyTooLarge { .. }

@@ -1,8 +1,8 @@
 //! [`Exchange`], the interface through which `guard` reads the request's body and calls the inner service.
 //!
-//! The trait hides the application's types of service, future and body, so `guard` is compiled once for each framework
-//! instead of once for each route. `layer::service::erased` implements it for Tower, and `layer::frameworks::actix` for
-//! actix-web.
+//! `guard` is the large function that deduplicates a request. If it were generic over the application's service, future
+//! and bodies, it would be compiled again for each route. This trait hides those types, so `guard` is compiled once for
+//! each framework. `layer::service::erased` implements it for Tower, and `layer::frameworks::actix` for actix-web.
 
 use std::{
     future::poll_fn,
@@ -20,8 +20,11 @@ use crate::layer::body::{BoxBody, OwnBody};
 
 /// One request's exchange with the inner service.
 ///
-/// The exchange holds the request's body, then the service's future, and then the response's body. As an [`HttpBody`],
-/// it reads the body that it currently holds.
+/// The exchange holds one thing at a time. As an [`HttpBody`], it reads the body that it currently holds.
+///
+/// ```text
+/// request's body --start--> service's future --poll_response--> response's body --> take_body or into_stream
+/// ```
 pub(crate) trait Exchange: HttpBody<Data = Bytes, Error = BoxError> {
     type ServiceError;
     type ResponseBody;
@@ -57,13 +60,17 @@ pub(crate) fn call<X: Exchange + ?Sized>(
     }
 }
 
-/// Clears an exchange when it is dropped, so that a timeout or a panic drops the service's future or the body before
-/// the run ends.
+/// Clears an exchange when it is dropped.
+///
+/// The exchange outlives the future that uses it. If a timeout or a panic ends that future, the handler's future or
+/// body would stay alive, with any transaction or connection that it holds. This guard drops them before the layer
+/// writes the request's result to the store.
 pub(crate) struct ClearOnDrop<'a, X: Exchange + ?Sized>(pub(crate) Pin<&'a mut X>);
 
 impl<X: Exchange + ?Sized> ClearOnDrop<'_, X> {
     /// Consumes this guard without clearing the exchange.
     pub(crate) fn keep(self) {
+        // The guard holds only a reference, so this leaks nothing.
         mem::forget(self);
     }
 }

@@ -1,8 +1,8 @@
-//! Gives a request without a key a random one, if the layer has `guard_keyless`.
+//! Gives a request without an idempotency key a random one, if the layer has the option `guard_keyless`.
 //!
-//! No retry can find such a [record](../../../ARCHITECTURE.md#glossary), so nothing is deduplicated. But the engine
-//! then treats the request like any other, so its handler gets an `Attempt`, and its transaction, as it does with a
-//! key. `read` calls this module when it has found no key.
+//! A handler may take an `Attempt` or the layer's transaction as an argument. Both exist only for a request that has a
+//! *record* in the store, and a record needs a key. With a random key, the same handler also serves clients that send
+//! none. No retry can find that record, so nothing is deduplicated. `read` calls this module when it has found no key.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,8 @@ use crate::{
     store::RecordId,
 };
 
-/// How long the record of a random key is kept. Only its own run may read it, to learn whether a commit has succeeded.
+/// How long the record of a random key is kept. No retry will ask for it, so it only has to outlast the request's own
+/// check of whether its transaction has committed.
 const MAX_RETENTION: Duration = Duration::from_secs(5 * 60);
 
 /// Returns a random record ID for a request without a key, or `None` if the request is passed on without a record.
@@ -39,14 +40,15 @@ pub(super) fn identify(rules: &Rules, head: &request::Parts) -> Result<Option<Re
     Ok(Some(id))
 }
 
-/// Returns the coordinator for requests with a random key, which shares its runs with the layer's own `coordinator`.
+/// Returns a variant of the layer's `coordinator`, the tracker of running requests, with the rules for random keys.
 ///
-/// Its records expire soon, unless they may be partially completed.
+/// Its records expire soon, unless their handler may have left its work half done.
 pub(super) fn coordinator(coordinator: &Coordinator) -> Arc<Coordinator> {
     coordinator.for_role(Role::Keyless, |policy| {
         policy.retention = policy.retention.min(MAX_RETENTION);
-        // No `recover_from` function applies. The client has probably sent its request again, so finishing the first
-        // one would charge twice.
+        // A `recover_from` function, which is a recovery with a `decision`, finishes an interrupted request in the
+        // background. Here the client has probably sent its request again, under another random key, so finishing the
+        // first one would charge twice. Only a `recover` function is kept.
         policy.recoveries.retain(|kind| kind.decision.is_none());
     })
 }

@@ -1,15 +1,22 @@
-//! The *stamp*: an internal header on a form's stored response, which is used to handle resubmissions.
+//! The *stamp*: an internal header that the layer stores with the response to an HTML form.
 //!
-//! After a double click or the Back button, a browser sends a form's key again. The stamp records what the layer then
-//! has to know about the first submission. `guard` adds the stamp before a response is stored, and the layer
-//! removes it from each response that it sends, so no client receives it. The header has two lines:
+//! After a double click or the Back button, a browser sends a form again with the same idempotency key. The layer can
+//! then *replay* the stored response, but has to know three things about the first submission:
 //!
-//! 1. The time of the response in milliseconds since 1970. For each line of `Set-Cookie`, a space and a digest of that
-//!    cookie's values in the request follow.
-//! 2. The digest of the form's *action*, which is its method and path. Records of versions up to 0.1.12 lack this line.
+//! * When was it answered? Just afterwards, other values come from a second click, and not from an edit.
+//! * To which method and path, its *action*, was it sent? Another button of the form may mean something else.
+//! * Which cookies did the browser have? Replaying an old `Set-Cookie` must not undo a later change, such as a logout.
 //!
-//! The stamp is stored data, so its format must not change. `StoredResponse::to_response` keeps it, because a store
-//! wrapper may encode its result again.
+//! The stamp has the answers in two lines:
+//!
+//! ```text
+//! idempotent-form: <milliseconds since 1970> <for each Set-Cookie line, a digest of that cookie in the request>
+//! idempotent-form: <digest of the action>
+//! ```
+//!
+//! `guard` adds the stamp before a response is stored, and the layer removes it from each response that it sends. It is
+//! stored data, so its format must not change. Responses that releases up to 0.1.12 have stored lack the second line.
+//! `StoredResponse::to_response` keeps the stamp, because a store wrapper may encode its result again.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts};
 
@@ -50,8 +57,8 @@ impl Submission {
 
     /// Adds the stamp to the headers of the handler's response.
     pub(crate) fn stamp(self, response: &mut HeaderMap) {
-        // A script has read its response, so a navigation soon afterwards is not a second click. A response that sets a
-        // cookie gets its time in any case.
+        // If a script has sent the form, it has read the response, so a page load soon afterwards is not a second
+        // click. A response that sets a cookie gets its time in any case.
         let needs_time = is_navigation(&self.headers) || response.contains_key(header::SET_COOKIE);
         let time = if needs_time { clock::now() } else { NEVER_RECENT };
 
@@ -90,7 +97,8 @@ fn stamped_time(response: &HeaderMap) -> Option<u64> {
 
 /// Returns whether a stamped response is known to be for another method or path than `request`.
 ///
-/// The action is unknown if a recovery, an operator or an older version has stored the response.
+/// The action is unknown, and the result is `false`, if the response lacks the stamp's second line. That is so if a
+/// background recovery, an operator or an old release has stored it.
 pub(crate) fn is_other_action(response: &HeaderMap, request: &Parts) -> bool {
     let stamped_action = response.get_all(&STAMP).iter().nth(1);
     stamped_action.is_some_and(|action| *action != action_digest(request))
@@ -121,6 +129,7 @@ fn remove_changed_cookies(response: &mut HeaderMap, stamp: &HeaderValue, resubmi
     let mut kept_lines = Vec::new();
     for (line, stamped_digest) in response.get_all(header::SET_COOKIE).iter().zip(stamped_digests) {
         let cookie = Cookie::set_by(line);
+        // Keep the line if the browser still has what it had at first, or already has exactly what the line sets.
         let is_unchanged = cookie_digest(resubmission, cookie.name) == stamped_digest;
         let is_already_set = cookie_values(resubmission, cookie.name).eq([cookie.value]);
         if is_unchanged || is_already_set {

@@ -1,15 +1,19 @@
-//! Finds the gRPC code of a response, and maps it to an HTTP status, so that the layer needs only one set of rules.
+//! Finds the gRPC code of a response, and maps it to an HTTP status.
 //!
-//! Where the code is depends on the protocol:
+//! The layer decides by a response's status whether to store it for retries. A failed gRPC call usually has the status
+//! 200, so it would be stored like a success. With the mapped status, the same rules serve HTTP and gRPC.
+//!
+//! Where the code is depends on the protocol. gRPC-Web and Connect are variants of gRPC that browsers can use.
 //!
 //! * gRPC responds with 200, and has `grpc-status` in its trailers, or in its headers if there is no message.
 //! * gRPC-Web and Connect streams can have the code in the last frame of the body, which `last_frame` reads.
-//! * A unary Connect call fails with an HTTP error, and names the code in a JSON body.
+//! * A unary Connect call, which has a single reply, fails with an HTTP error, and names the code in a JSON body.
 //!
-//! `response::classify` decides by the resulting status. In the other direction, `wire` writes the layer's rejections.
+//! In the other direction, `wire` writes the layer's own errors in these protocols.
 
 mod code;
 mod last_frame;
+mod web_text;
 mod wire;
 
 use http::{HeaderMap, HeaderName, StatusCode, response};

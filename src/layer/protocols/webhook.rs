@@ -1,7 +1,8 @@
 //! Calls the user's function that verifies the signature of a webhook.
 //!
-//! `guard` does so after it has read the body, and before it accesses the store. A forged delivery can therefore
-//! neither use up an event's ID nor read a stored response.
+//! The layer remembers each event's ID, so that a redelivery does not run the handler again. A forged request with a
+//! guessed ID could abuse that to suppress the real event, or to read its stored response. So the signature is verified
+//! after the body has been read, and before the store is accessed.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

@@ -1,7 +1,11 @@
-//! The kinds of functions that find a request's [scope](../../../ARCHITECTURE.md#glossary), and so identify its caller.
+//! The kinds of functions with which the user tells the layer who a request's caller is.
+//!
+//! Two customers may both choose the idempotency key `order-1`, and neither may get the other's response. So each key
+//! belongs to a *scope*, such as a user's ID, and the user of this crate sets a function that finds it.
 //!
 //! A function that only looks at the request's head is called when the key is read. Every other kind has to be awaited,
-//! or needs an actix-web request. It therefore runs earlier, and leaves a [`CallerScope`] in the request's extensions.
+//! or needs an actix-web request. `guard::read` or the actix-web middleware therefore calls it earlier, and leaves the
+//! result in the request's extensions as a [`CallerScope`].
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

@@ -1,9 +1,11 @@
 //! Buffers the body of a request, or discards it if the request is rejected.
 //!
-//! `guard` needs the whole body for the [fingerprint](../../../ARCHITECTURE.md#glossary) before the handler may run.
+//! The layer compares a hash of the whole request with that of an earlier one with the same idempotency key. So it
+//! needs the whole body before the handler may run.
 //!
-//! A body is not compared with its declared length, because an outer layer may change it, and many uploads have none.
-//! So the manifest requires versions of hyper and actix-web that report a broken body as an error.
+//! A body that breaks off has to arrive here as an error. It is not compared with its declared length, because outer
+//! middleware may change that length, and many uploads have none. So `Cargo.toml` requires versions of hyper and
+//! actix-web that report a broken body as an error.
 
 use std::{mem, pin::Pin, time::Duration};
 

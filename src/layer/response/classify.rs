@@ -1,15 +1,26 @@
-//! Classifies a response: should it be stored, release its key, or count as an interruption?
+//! Decides from a handler's response what a retry with the same idempotency key should get.
 //!
-//! The answer is an [`Outcome`]. It comes from the handler if the response carries one, or else from the layer's
-//! outcome function, or else from the default for the status, given the [`Progress`] of the work.
+//! A 201 has to be stored, or the retry would charge again. A 429 must not be stored, or the retry could never succeed.
+//! The answer is an [`Outcome`], which this module turns into a [`WorkReport`] for the engine:
 //!
-//! Most responses are classified by their head, so the body of one that is not stored is never buffered. gRPC and
-//! Connect can report an error later, in the trailers or in the body. Each `classify_*` method looks at one of these
-//! parts. If none of them returns a [`WorkReport`], the caller asks to store the response with
+//! | outcome | the report asks to | a retry |
+//! | --- | --- | --- |
+//! | `Done` | store the response (`Complete`) | gets that response |
+//! | `NothingDone` | forget the key (`Release`) | runs like a new request |
+//! | `Interrupted` | keep the key without a response (`Abandon`) | is known to follow a possible side effect |
+//!
+//! The outcome comes from the response's extensions if the handler has put one there, or else from the user's `outcome`
+//! function, or else from `defaults`. A default depends on the status, and on the [`Progress`]: what the handler has
+//! started so far, in this request or an earlier one with the key.
+//!
+//! Most responses are classified by their head, so the body of one that is not stored is never buffered. gRPC and the
+//! related Connect protocol can report an error later, in the trailers or in the body. Each `classify_*` method looks
+//! at one of these parts, and **returns `None` if it has nothing against storing**. If all do, the caller uses
 //! [`Rules::report_for_storing`].
 //!
-//! A report is only a request. The engine decides in `run::rules::final_write`, whose header follows a response from
-//! here to the store and the client.
+//! A report is only a request. The engine has the last word, in `run::rules::final_write`.
+
+mod defaults;
 
 use http::{HeaderMap, StatusCode, header::RETRY_AFTER, response};
 
@@ -20,7 +31,7 @@ use crate::{
         protocols::grpc,
     },
     response::StoredResponse,
-    run::{FinalWrite, Progress, ResponseKind, Run, SideEffects, Started, Steps, WorkReport},
+    run::{FinalWrite, Progress, ResponseKind, Run, Started, WorkReport},
 };
 
 impl Rules {
@@ -35,10 +46,10 @@ impl Rules {
         is_error(self.effective_status(head)) && explicit_outcome(head).is_none()
     }
 
-    /// Marks a 415 as [`Outcome::NothingDone`], so that the client can correct its content type.
+    /// Marks a 415 as [`Outcome::NothingDone`], so that the client can correct its content type and use the same key.
     ///
-    /// Call this only if the request lacks the content type that the protocol requires. The corrected request has the
-    /// same fingerprint, so it would get a stored 415 as a replay.
+    /// Call this only if the request lacks the content type that the protocol requires. That protocol compares requests
+    /// only by their body, so the corrected request would count as a retry, and get the stored 415.
     pub(crate) fn allow_corrected_content_type(&self, head: &mut response::Parts, progress: Progress) {
         if head.status != StatusCode::UNSUPPORTED_MEDIA_TYPE || progress.started != Started::Never {
             return;
@@ -51,6 +62,7 @@ impl Rules {
     /// Returns a report if the head alone shows that the response must not be stored.
     #[inline]
     pub(crate) fn classify_head(&self, head: &mut response::Parts, progress: Progress) -> Option<WorkReport> {
+        // The status may mislead, so the decision is left to `classify_body`.
         if self.has_error_code_in_body(head) {
             return None;
         }
@@ -111,8 +123,9 @@ impl Rules {
             stored = StoredResponse::not_replayable(head.status);
         }
 
-        // A handler may return an error halfway through its writes, so an error commits them only if the handler itself
-        // has added `Outcome::Done`. The layer's outcome function is not enough.
+        // The handler may have written in the layer's transaction. It may also have returned an error halfway through
+        // those writes, with `?`. So they commit only for a success, or for an error to which the handler itself has
+        // added `Outcome::Done`. The layer's outcome function is not enough.
         let kind = response_kind(head, trailers);
         WorkReport { commits_transaction: kind.is_deliberate(), ..WorkReport::new(FinalWrite::Complete(stored), kind) }
     }
@@ -136,8 +149,9 @@ impl Rules {
         }
         let Some(outcome_fn) = &self.outcome else { return default };
 
-        // The function may fall back on `Outcome::of`, which has to return this layer's default. An extension
-        // allocates, so it is only added if the status alone gives another answer.
+        // The user's function may fall back on `Outcome::of(head)`, which has to return `default`. That method sees
+        // only the head, so `default` travels in an extension. An extension allocates, so it is left out if the status
+        // alone gives the same answer.
         if default == Outcome::of_status(head.status) {
             return (outcome_fn.0)(head);
         }
@@ -145,102 +159,6 @@ impl Rules {
         let outcome = (outcome_fn.0)(head);
         head.extensions.remove::<LayerDefault>();
         outcome
-    }
-
-    /// Returns the outcome of a response for which neither the handler nor the outcome function has chosen one.
-    fn default_for_head(&self, head: &response::Parts, progress: Progress) -> Outcome {
-        let status = self.effective_status(head);
-        let default = self.default_for_status(status, progress);
-
-        // The client will send this key again, and a stored error would keep that retry from resuming the work.
-        if default == Outcome::Done && self.is_resumable && invites_retry(status, head) {
-            return Outcome::Interrupted;
-        }
-        default
-    }
-
-    /// Returns the default outcome of a gRPC error that follows a successful head.
-    fn default_for_trailers(&self, status: StatusCode, progress: Progress) -> Outcome {
-        let default = self.default_for_status(status, progress);
-        if default != Outcome::NothingDone || progress.side_effects == SideEffects::RuledOut {
-            return default;
-        }
-
-        // The handler had begun to respond, so this error does not prove that it did nothing. Releasing the key could
-        // run the work twice.
-        if is_correctable(status) { Outcome::Done } else { Outcome::Interrupted }
-    }
-
-    fn default_for_status(&self, status: StatusCode, progress: Progress) -> Outcome {
-        if is_failure(status) {
-            self.default_for_server_failure(status, progress)
-        } else {
-            self.default_for_other_status(status, progress)
-        }
-    }
-
-    /// Returns the default outcome of a 408 or a 5xx.
-    fn default_for_server_failure(&self, status: StatusCode, progress: Progress) -> Outcome {
-        if progress.side_effects == SideEffects::RuledOut {
-            return Outcome::NothingDone;
-        }
-
-        // If a 500 were stored between a charge and its booking, every retry would get that 500, and nothing would ever
-        // book the charge.
-        let retry_can_finish_work = self.is_resumable
-            || progress.steps == Steps::Called
-            || (self.is_recommended && progress.started != Started::Never);
-        if retry_can_finish_work {
-            return Outcome::Interrupted;
-        }
-
-        // In this protocol, a 503 may come from a downstream call that has taken effect.
-        if self.protocol.distrusts_503 && status == StatusCode::SERVICE_UNAVAILABLE {
-            return Outcome::Interrupted;
-        }
-
-        match Outcome::of_status(status) {
-            // Releasing the key would delete the record's step list.
-            Outcome::NothingDone if progress.steps == Steps::ListOnly => Outcome::Interrupted,
-            Outcome::Done if self.sender_retries_after(status) => Outcome::Interrupted,
-            outcome => outcome,
-        }
-    }
-
-    /// Returns the default outcome of any status except 408 and 5xx.
-    fn default_for_other_status(&self, status: StatusCode, progress: Progress) -> Outcome {
-        // By responding with a 4xx, the handler treats a nested run's error as a business error.
-        let had_no_effect = matches!(progress.side_effects, SideEffects::RuledOut | SideEffects::OnlyNestedError);
-        if is_error(status) && had_no_effect && self.allows_corrections {
-            return Outcome::NothingDone;
-        }
-
-        let outcome = Outcome::of_status(status);
-        if outcome != Outcome::Done {
-            return outcome;
-        }
-        if self.sender_retries_after(status) {
-            return Outcome::Interrupted;
-        }
-
-        // What remains is to guess from the status whether the request was turned away before the handler acted.
-        // Resumable work needs no guess, and a started step or transaction disproves it.
-        if self.is_resumable || progress.started == Started::InThisRun {
-            return Outcome::Done;
-        }
-
-        // After a 401, clients send the same key again with a fresh access token.
-        let expects_new_token = status == StatusCode::UNAUTHORIZED;
-        let expects_correction = self.allows_corrections && is_correctable(status);
-        if expects_new_token || expects_correction { Outcome::NothingDone } else { Outcome::Done }
-    }
-
-    /// Returns whether the protocol's senders, such as webhook providers, retry after this status.
-    ///
-    /// Their retry has to reach the handler, so the response must not be stored. Nor may the key be released, because
-    /// only the handler can know that it did nothing.
-    fn sender_retries_after(&self, status: StatusCode) -> bool {
-        !self.protocol.final_statuses.contains(status)
     }
 }
 
@@ -253,7 +171,7 @@ fn write_unless_stored(outcome: Outcome) -> Option<FinalWrite> {
     }
 }
 
-/// Returns what a client concludes from a response.
+/// Returns what a client concludes from a response: that it has succeeded, has failed for good, or should retry.
 pub(crate) fn response_kind(head: &response::Parts, trailers: Option<&HeaderMap>) -> ResponseKind {
     let status = grpc::status(head, trailers);
     if status.is_success() || status.is_redirection() {
@@ -278,19 +196,6 @@ fn invites_retry(status: StatusCode, head: &response::Parts) -> bool {
         StatusCode::CONFLICT => head.headers.contains_key(RETRY_AFTER),
         _ => false,
     }
-}
-
-/// Returns whether extractors or authentication use this status to turn a request away.
-fn is_correctable(status: StatusCode) -> bool {
-    matches!(
-        status,
-        StatusCode::BAD_REQUEST
-            | StatusCode::UNAUTHORIZED
-            | StatusCode::FORBIDDEN
-            | StatusCode::PAYLOAD_TOO_LARGE
-            | StatusCode::UNSUPPORTED_MEDIA_TYPE
-            | StatusCode::UNPROCESSABLE_ENTITY
-    )
 }
 
 /// Returns whether a status is an error, which includes the non-standard codes above 599.

@@ -1,7 +1,11 @@
-//! Builds the responses that do not come from the handler: [replays](../../../ARCHITECTURE.md#glossary) and rejections.
+//! Builds the responses that do not come from the handler.
 //!
-//! `guard` calls this module with the engine's [`Reply`], or with a rejection of its own. Each function also reports
-//! the request's outcome for metrics and logs. The format of a rejection comes from the module `rejection`.
+//! A *replay* is the stored response of an earlier request with the same idempotency key. A *rejection* is the layer's
+//! own error, such as the 409 for a duplicate that arrives while the first request is still running.
+//!
+//! `guard` calls this module with the [`Reply`] of the engine, which has looked the key up in the store, or with a
+//! rejection of its own. Each function also reports the request's outcome for metrics and logs. The format of a
+//! rejection comes from the module `rejection`.
 
 use std::mem;
 
@@ -35,12 +39,14 @@ pub(crate) fn reply_with(
         Reply::Rejected(rejection, cause) => (rejection, cause),
     };
 
-    // A run that has lost its record is told `InFlight` too, but it is no duplicate.
+    // `InFlight` means that another request owns the key. Usually this one is a duplicate, whose handler never ran and
+    // so has no attempt number. But a slow request whose key was taken over gets `InFlight` too, and needs no warning.
     let is_duplicate = rejection == Rejection::InFlight && pending_claim.attempt == AttemptNumber::Unassigned;
     if is_duplicate && !pending_claim.is_rejection_temporary {
         shared.warnings.of_in_flight(&shared.engine.policy, &pending_claim.id);
     }
 
+    // A rejection is temporary if the key may still get a response, for example from a recovery in the background.
     let retry_secs = pending_claim.is_rejection_temporary.then(|| pending_claim.retry_after().as_secs());
     let mut response = reject_with_other_run(shared, &rejection, info, OtherRun { retry_secs, response: None });
     // Outer middleware can find the store's error in the extensions.
@@ -55,7 +61,8 @@ fn replay(stored: StoredResponse, info: RequestInfo, request_headers: Option<&He
     let (response, trailers) = stored.decode();
     let (mut head, data) = response.into_parts();
 
-    // Only a layer for forms adds a stamp, but the layer that has stored the response may have had another preset.
+    // A layer for HTML forms stores an internal header, the stamp, which no client may see. Every layer checks for it,
+    // because the layer that has stored the response may have had other options.
     if has_stamp(&head.headers) {
         remove_stamp(&mut head.headers, request_headers);
     }
@@ -66,12 +73,12 @@ fn replay(stored: StoredResponse, info: RequestInfo, request_headers: Option<&He
     Response::from_parts(head, OwnBody::buffered(data, trailers.map(Box::new)))
 }
 
-/// Builds the response for a rejection that has nothing to say about another run.
+/// Builds the response for a rejection that needs no facts about another request with the same key.
 pub(crate) fn reject(shared: &Shared, rejection: &Rejection, info: RequestInfo) -> Response<OwnBody> {
     reject_with_other_run(shared, rejection, info, OtherRun::default())
 }
 
-/// Builds the response for a rejection, with what is known about the run that has or had the request's key.
+/// Builds the response for a rejection, with what is known about the other request that has or had the same key.
 pub(crate) fn reject_with_other_run(
     shared: &Shared,
     rejection: &Rejection,
@@ -82,7 +89,8 @@ pub(crate) fn reject_with_other_run(
     shared.warnings.of_rejected_form(rejection, info.is_plain_http);
     let mut response = shared.rejection_response(rejection, info, other_run);
 
-    // An outer idempotency layer must not store the rejection. The `Outcome` tells it whether the handler has run.
+    // If another idempotency layer wraps this one, it must not store the rejection. The `Outcome` tells it so, and also
+    // whether the handler has run and may have had side effects.
     let has_handler_run = matches!(rejection, Rejection::NotCommitted | Rejection::TimedOut);
     response.extensions_mut().insert(if has_handler_run { Outcome::Interrupted } else { Outcome::NothingDone });
     observe::set_outcome(observe::Outcome::Refused(rejection.name()));

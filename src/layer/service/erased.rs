@@ -1,8 +1,11 @@
-//! Erases the types of the inner service and its bodies, so that `guard` is compiled only once, in this crate.
+//! Hides the types of the inner service and its bodies from `guard`, the function that deduplicates a request.
 //!
-//! The service wraps each guarded request in a [`ServiceExchange`], which `guard` uses as a `dyn Exchange`. The inner
-//! service's error and an unread response body travel back as [`Erased`] values. Apart from the service, its future and
-//! `Body`, an application compiles only this file again for each of its service types.
+//! `guard` is large. If it were generic, an application would compile it again for each of its service types. So the
+//! Tower service wraps each request's body and the inner service in a [`ServiceExchange`], which `guard` uses as a
+//! `dyn Exchange`. Only this thin adapter is generic.
+//!
+//! The inner service's error and an unread response body have to pass through `guard` too. They travel as [`Erased`]
+//! values, and the service's future, which knows their types, downcasts them again.
 
 use std::{
     any::Any,

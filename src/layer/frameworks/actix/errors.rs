@@ -1,8 +1,10 @@
-//! Stores and replays the errors of actix-web.
+//! Stores an actix-web error for retries, and turns it back into an error when a retry arrives.
 //!
-//! An error is replayed as an error, so outer middleware that hides error messages also hides them in replays. The
-//! store can only keep a response. So `exchange` marks an error's response with its [`ErrorOrigin`], and `serve` turns
-//! a stored response with that mark back into an error.
+//! Outer middleware may treat errors specially, for example to hide their messages from clients. But the store can only
+//! keep a response. If a retry got that as an ordinary response, the middleware would let the message through.
+//!
+//! So `handler_call` marks an error's response with its [`ErrorOrigin`], in a header that is stored too. When that
+//! response is sent again as a *replay*, `serve` finds the mark, and reports an error in the same way as the original.
 
 use std::fmt;
 
@@ -68,7 +70,8 @@ pub(super) struct ConvertedError {
 
 /// Creates the response for an `Err` of inner middleware.
 ///
-/// Fails with the error if it has to interrupt the run, because its body is a stream or its status is misleading.
+/// Fails with the error if that response cannot be used, because its body is a stream or its status is misleading. The
+/// layer then stores no response, and treats the request as interrupted.
 pub(super) fn convert_error(error: Error) -> Result<ConvertedError, Error> {
     let (head, body) = error.error_response().into_parts();
     let data = match body.try_into_bytes() {
@@ -89,12 +92,13 @@ pub(super) fn convert_error(error: Error) -> Result<ConvertedError, Error> {
 /// Returns whether the layer would draw a wrong conclusion from the status of an error's response.
 fn has_misleading_status(response: &Response<Bytes>) -> bool {
     let status = response.status();
-    // A redirect to a login page would count as a success, and commit the transaction.
+    // A redirect to a login page would count as a success, and commit the handler's database transaction.
     if status < http::StatusCode::BAD_REQUEST {
         return true;
     }
 
-    // A 503 would release the key. But timeouts use that status too, so it does not show that the handler did nothing.
+    // The layer takes a 503 to mean that nothing was done, and lets a retry run like a new request. But timeouts use
+    // that status too, after the handler may have acted. Only an explicit `Outcome` settles the question.
     let has_outcome = response.extensions().get::<Outcome>().is_some();
     status == http::StatusCode::SERVICE_UNAVAILABLE && !has_outcome
 }

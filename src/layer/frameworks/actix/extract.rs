@@ -1,7 +1,10 @@
 //! Lets actix-web handlers take an [`Attempt`] or a transaction as an argument, and return this crate's errors.
 //!
-//! The extractors read the `Attempt` that the layer has put into the request's extensions. The error responses come
-//! from `frameworks::errors`, so they are the same as in axum.
+//! The layer puts an `Attempt` into the extensions of each request that it deduplicates, and the extractors read it
+//! there. Through it, a handler gets the layer's database transaction, and runs *steps*: calls to other services whose
+//! results are saved for retries. A request without an `Attempt` is *unguarded*.
+//!
+//! The error responses come from `frameworks::errors`, so they are the same as in axum.
 
 use std::future::{Ready, ready};
 

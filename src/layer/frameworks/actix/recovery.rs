@@ -1,8 +1,9 @@
-//! Runs the [recovery](../../../../ARCHITECTURE.md#glossary) function that the user has passed to `actix_recover_from`.
+//! Runs the function that the user has passed to `actix_recover_from`.
 //!
-//! The engine needs a future that is `Send`, but actix-web's futures and responses are not. So the function runs on a
-//! blocking thread with a `LocalSet`, and only its buffered response comes back. `layer::recovery::decision` then
-//! classifies that response.
+//! Such a *recovery* function finishes a request in the background, after its handler was interrupted and no retry has
+//! come. The layer's background task needs a future that is `Send`, but actix-web's futures and responses are not. So
+//! the function runs on a blocking thread with a `LocalSet`, and only its buffered response comes back.
+//! `layer::recovery::decision` then decides whether that response is stored.
 
 use std::pin::pin;
 
@@ -28,8 +29,8 @@ type BufferedResult = Result<Response<Bytes>, BoxError>;
 
 /// Runs a recovery function on a thread of its own, and returns its whole response.
 ///
-/// Dropping the returned future also cancels the function, which must not continue after the recovery has lost its
-/// lease.
+/// Dropping the returned future also cancels the function. That matters if the recovery has lost its reservation of the
+/// request's key, because another process may then be doing the same work.
 pub(crate) fn run_locally(work: LocalWork) -> BufferedFuture {
     Box::pin(async move {
         let (sender, receiver) = oneshot::channel();

@@ -1,10 +1,12 @@
 //! Passes an actix-web request through `guard`, and converts the response back.
 //!
-//! `guard` works with the types of `http` 1, so it gets a copy of the request's head. Meanwhile, actix-web's own
-//! request stays in a [`HandlerCall`].
+//! `guard` deduplicates a request for any framework. It either calls the handler, or responds itself: with the stored
+//! response of an earlier request, called a *replay*, or with a rejection. It works with the types of `http` 1, so it
+//! gets a copy of the request's head. Meanwhile, actix-web's own request stays in a [`HandlerCall`].
 //!
-//! Before it calls `guard`, this module does what is specific to actix-web: it rejects the request if `actix_shutdown`
-//! has been called, and it runs a [scope](../../../../ARCHITECTURE.md#glossary) function that needs an `HttpRequest`.
+//! Before it calls `guard`, this module does what is specific to actix-web. It rejects the request if `actix_shutdown`
+//! has been called. And it runs the user's *scope* function, which identifies the caller, if that needs an
+//! `HttpRequest`.
 
 use std::{convert::identity, pin::pin, rc::Rc, sync::Arc};
 
@@ -20,7 +22,8 @@ use super::{
     body::{Download, SendBody, Upload},
     convert,
     errors::ErrorOrigin,
-    exchange::{ActixExchange, FromHandler, HandlerCall, InnerService, reject_if_stopping},
+    exchange::ActixExchange,
+    handler_call::{FromHandler, HandlerCall, InnerService, reject_if_stopping},
 };
 use crate::{
     key::Scope,
@@ -53,6 +56,7 @@ pub(super) async fn serve(
         Err(error) => return Ok(request.error_response(ErrorBadRequest(error))),
     };
     let info = RequestInfo::of(&shared.rules, &head.method, &head.headers);
+    // One protocol requires each response to repeat two headers of its request. For all others, `echo` adds nothing.
     let mut echo = shared.rules.echo(&head.headers);
 
     if let Some(rejection) = reject_if_stopping(&shared, entry, info) {
@@ -90,7 +94,7 @@ async fn find_scope(shared: &Shared, request: &HttpRequest, entry: Entry) -> Res
         Some(ScopeSource::ActixRequest(function)) => match entry {
             Entry::Guarded => Ok((function.0)(request)),
             // A request without a key needs no scope, and this kind of function checks no permission.
-            Entry::Checked => Ok(None),
+            Entry::CheckOnly => Ok(None),
         },
         Some(ScopeSource::ActixExtractor(extract)) => (extract.0)(request).await.map(Some),
         Some(ScopeSource::Head(_) | ScopeSource::Async(_)) | None => Ok(None),
@@ -115,11 +119,13 @@ async fn into_service_response(
     mut response: Response<Body<SendBody>>,
     handler: &HandlerCall<'_>,
 ) -> Result<ServiceResponse, Error> {
-    // The mark is removed first, because no client may receive its header.
+    // A response that was made from an actix-web error has an internal header, which is stored with it. That header is
+    // removed first, because no client may receive it.
     let error_origin = ErrorOrigin::take(response.headers_mut());
     let is_from_handler = response.extensions().get::<FromHandler>().is_some();
     let is_formatted = response.extensions().get::<Formatted>().is_some();
 
+    // A `ServiceResponse` needs actix-web's request. Where that is now depends on what the inner service has done.
     let request = match handler.take_result() {
         // The original response is reused, because outer middleware may inspect its error and its extensions.
         Some(Ok(original)) if is_from_handler => {
@@ -129,11 +135,12 @@ async fn into_service_response(
         }
         // An `Err` of inner middleware is passed on, unless `rejection_response` has given it another format.
         Some(Err(error)) if is_from_handler && !is_formatted => return Err(error),
-        // In the remaining cases, the response is the layer's own, such as a replay or a rejection.
+        // The handler has responded, but the layer sends its own response instead.
         Some(Ok(replaced)) => {
             let (request, _) = replaced.into_parts();
             Some(request)
         }
+        // The inner service was not called, was stopped, or has returned an `Err` that the layer has replaced.
         Some(Err(_)) | None => handler.take_request(),
     };
 

@@ -1,6 +1,8 @@
-//! The status codes of gRPC, and their conversions to and from HTTP statuses and Connect errors.
+//! The status codes of gRPC, and their conversions to and from HTTP statuses and the errors of the Connect protocol.
 //!
-//! [`to_http_status`] is used to classify a handler's response, and [`from_http_status`] to send a rejection.
+//! The layer's rules are written for HTTP statuses. [`to_http_status`] lets them decide whether a handler's gRPC error
+//! is stored for retries, so changing that mapping changes what is stored. [`from_http_status`] picks the code for one
+//! of the layer's own errors. The two serve different purposes, and are not inverses of each other.
 
 use http::StatusCode;
 use serde_json::Value;
@@ -31,7 +33,7 @@ pub(super) struct ConnectError {
     pub(super) status: u16,
 }
 
-/// The representation of each code in Connect. The index is the code.
+/// The representation of each code in Connect. The index is the gRPC code, so the order must not change.
 const CONNECT_ERRORS: [ConnectError; 17] = [
     ConnectError { name: "ok", status: 200 },
     ConnectError { name: "canceled", status: 499 },

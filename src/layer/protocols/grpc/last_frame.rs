@@ -1,13 +1,22 @@
 //! Reads the status that gRPC-Web and Connect streams send in the last frame of their body.
 //!
-//! Such a body is a sequence of frames. Each frame has one byte of flags, four bytes of length, and its content. A flag
-//! marks the last frame, which takes the place of HTTP trailers. The layer feeds a response's body to a [`LastFrame`],
-//! and then classifies the response by the resulting [`Trailers`].
+//! Browsers cannot read HTTP trailers, so these two variants of gRPC put the call's status into the body. The layer
+//! needs that status to decide whether the response is stored for retries. Such a body is a sequence of frames:
+//!
+//! ```text
+//! flags (1 byte)   length (4 bytes)   content
+//! 0x00             12                 a message
+//! 0x00             40                 another message
+//! 0x80             16                 grpc-status: 14      <- the last frame; in Connect, 0x02 and JSON
+//! ```
+//!
+//! The flags and the length are a frame's *prefix*. The layer feeds a response's body to a [`LastFrame`], piece by
+//! piece, and gets the status as [`Trailers`].
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::Value;
 
-use super::{END_OF_STREAM_FLAG, GRPC_STATUS, Wire, code};
+use super::{END_OF_STREAM_FLAG, GRPC_STATUS, Wire, code, web_text::Base64Decoder};
 
 /// The flag of the frame with the trailers of gRPC-Web.
 const TRAILERS_FLAG: u8 = 0x80;
@@ -47,11 +56,19 @@ impl Trailers {
 
 /// An incremental parser that skips the messages of a body and keeps only its last frame, so a stream may have any
 /// length.
+///
+/// The two fields `bytes_to_skip` and `kept_bytes` say in which of three states the parser is:
+///
+/// | state | condition | next state |
+/// | --- | --- | --- |
+/// | skipping a message | `bytes_to_skip > 0` | reading a prefix |
+/// | reading a prefix | fewer than [`PREFIX_LEN`] bytes are kept | one of the other two, by the flags |
+/// | reading the last frame | a whole prefix is kept | none |
 pub(crate) struct LastFrame {
-    /// The decoder for a body in base64.
+    /// The decoder, if the body is `application/grpc-web-text`, which encodes its frames in base64.
     base64: Option<Base64Decoder>,
     /// The incomplete prefix of the next frame, or as much of the last frame as has arrived.
-    frame: Vec<u8>,
+    kept_bytes: Vec<u8>,
     /// How many bytes of the current message are still to be skipped.
     bytes_to_skip: usize,
 }
@@ -64,7 +81,7 @@ impl LastFrame {
             Wire::Web | Wire::WebJson | Wire::ConnectStream | Wire::ConnectStreamJson => None,
             Wire::WebText => Some(Base64Decoder::default()),
         };
-        Some(Self { base64, frame: Vec::new(), bytes_to_skip: 0 })
+        Some(Self { base64, kept_bytes: Vec::new(), bytes_to_skip: 0 })
     }
 
     /// Reads the next piece of the body, which may end anywhere within a frame.
@@ -81,15 +98,17 @@ impl LastFrame {
     fn read_frames(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             if self.bytes_to_skip > 0 {
+                // Skipping a message.
                 let skipped = self.bytes_to_skip.min(bytes.len());
                 self.bytes_to_skip -= skipped;
                 bytes = &bytes[skipped..];
-            } else if self.frame.len() < PREFIX_LEN {
+            } else if self.kept_bytes.len() < PREFIX_LEN {
+                // Reading a prefix.
                 self.read_prefix_byte(bytes[0]);
                 bytes = &bytes[1..];
             } else {
-                // Only the prefix of the last frame is kept, so the rest of the body is that frame's content.
-                self.frame.extend_from_slice(bytes);
+                // Reading the last frame. No frame follows it, so the rest of the body is its content.
+                self.kept_bytes.extend_from_slice(bytes);
                 return;
             }
         }
@@ -97,19 +116,19 @@ impl LastFrame {
 
     /// Reads one byte of a prefix. If that completes the prefix of a message, starts to skip the message.
     fn read_prefix_byte(&mut self, byte: u8) {
-        self.frame.push(byte);
-        let Some(&[flags, length @ ..]) = self.frame.first_chunk::<PREFIX_LEN>() else { return };
+        self.kept_bytes.push(byte);
+        let Some(&[flags, length @ ..]) = self.kept_bytes.first_chunk::<PREFIX_LEN>() else { return };
 
         let is_last_frame = flags & (TRAILERS_FLAG | END_OF_STREAM_FLAG) != 0;
         if !is_last_frame {
             self.bytes_to_skip = u32::from_be_bytes(length) as usize;
-            self.frame.clear();
+            self.kept_bytes.clear();
         }
     }
 
     /// Converts the last frame to gRPC trailers. Returns `None` if the body has no last frame that can be read.
     fn into_trailers(self) -> Option<HeaderMap> {
-        let (&[flags, ..], content) = self.frame.split_first_chunk::<PREFIX_LEN>()?;
+        let (&[flags, ..], content) = self.kept_bytes.split_first_chunk::<PREFIX_LEN>()?;
         match flags {
             TRAILERS_FLAG => Some(parse_web_trailers(content)),
             END_OF_STREAM_FLAG => parse_connect_error(content),
@@ -140,42 +159,4 @@ fn parse_connect_error(content: &[u8]) -> Option<HeaderMap> {
     }
     let code = code::from_connect_error(error).unwrap_or(code::UNKNOWN);
     Some(HeaderMap::from_iter([(GRPC_STATUS.clone(), code.into())]))
-}
-
-/// Decodes base64 that arrives in pieces, and that may have padding after each frame.
-#[derive(Default)]
-struct Base64Decoder {
-    /// The most recent bits, of which the lowest `pending_bits` do not fill a byte yet.
-    buffer: u16,
-    pending_bits: u8,
-}
-
-impl Base64Decoder {
-    /// Decodes the next piece of text, and skips any character that is not base64.
-    fn decode(&mut self, text: &[u8]) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(text.len());
-        for &character in text {
-            let value = match character {
-                b'A'..=b'Z' => character - b'A',
-                b'a'..=b'z' => character - b'a' + 26,
-                b'0'..=b'9' => character - b'0' + 52,
-                b'+' => 62,
-                b'/' => 63,
-                b'=' => {
-                    // The bits before the padding only fill up the last character, and belong to no byte.
-                    self.pending_bits = 0;
-                    continue;
-                }
-                _ => continue,
-            };
-
-            self.buffer = (self.buffer << 6) | u16::from(value);
-            self.pending_bits += 6;
-            if self.pending_bits >= 8 {
-                self.pending_bits -= 8;
-                bytes.push((self.buffer >> self.pending_bits) as u8);
-            }
-        }
-        bytes
-    }
 }

@@ -1,8 +1,13 @@
 //! Finds the bytes of a gzip body that depend on the time of its compression (RFC 1952, section 2.3.1).
 //!
-//! A client that compresses its request again for a retry may write a new time into the gzip header. `semantic` hashes
-//! these bytes as zeros, so the retry keeps its [fingerprint](../../../../ARCHITECTURE.md#glossary), although the body
-//! is never decompressed.
+//! The layer stores a hash of each request, and rejects a retry whose hash differs. But a client that compresses its
+//! request again for a retry may write a new time into the gzip header. So `semantic` hashes these bytes as zeros. The
+//! body is never decompressed. Changing which bytes are found changes stored hashes.
+//!
+//! ```text
+//! bytes 0..3   3       4..8   8..10   then, each only if its flag is set
+//!       magic  flags   time   other   extra field, name, comment, checksum of the header
+//! ```
 
 use std::ops::Range;
 

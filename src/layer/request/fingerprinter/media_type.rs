@@ -1,8 +1,11 @@
-//! Parses `Content-Type` (RFC 9110, section 8.3), which tells the fingerprinter how to read a request's body.
+//! Parses `Content-Type` (RFC 9110, section 8.3), which says how to read a request's body.
 //!
-//! The parser is strict, and returns `None` for a header that is malformed or repeated. The
-//! [fingerprint](../../../../ARCHITECTURE.md#glossary) then includes the raw bytes, so that two different requests are
-//! never treated as equal.
+//! The layer stores a hash of each request, and rejects a retry whose hash differs. A retry may spell its type
+//! differently, as `Application/JSON; charset="UTF-8"` for `application/json`, so the type is normalized first.
+//!
+//! The parser is strict, and returns `None` for a header that is malformed or repeated. The raw bytes are then hashed,
+//! so that two different requests are never treated as equal. Changing what the parser accepts therefore changes stored
+//! hashes, and can reject retries after an upgrade.
 
 use std::borrow::Cow;
 
@@ -56,7 +59,9 @@ impl<'a> MediaType<'a> {
     }
 }
 
-/// Returns the essence of a `Content-Type` that is one of the few that most requests have. These need no parsing.
+/// Returns the `type/subtype` of a `Content-Type` that is one of the few that most requests have.
+///
+/// This is only a shortcut, so it has to give the same result as the parser.
 fn common_essence(line: &[u8]) -> Option<&'static str> {
     [JSON, URL_ENCODED].into_iter().find(|essence| {
         let parameters = line.strip_prefix(essence.as_bytes());

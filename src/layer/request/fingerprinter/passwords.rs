@@ -1,8 +1,10 @@
 //! Finds fields that are named like a password in a JSON or form body.
 //!
-//! Unless the store is encrypted, a [fingerprint](../../../../ARCHITECTURE.md#glossary) is a hash without a salt, so
-//! anyone who can read the store could guess such a password offline. `Warnings` calls [`has_password`] for the first
-//! requests of each route. The result only decides about a warning, so the rules here are heuristics.
+//! The layer stores a hash of each request, to compare it with retries. Unless the store is encrypted, that hash has no
+//! salt, so anyone who can read the store could guess a password in the request offline. `Warnings` therefore calls
+//! [`has_password`] for the first requests of each route.
+//!
+//! The result only decides about a warning. So the rules here are heuristics, and editing them changes no stored data.
 
 use http::HeaderMap;
 

@@ -1,8 +1,15 @@
-//! Recognizes the retry of a request whose record has another [fingerprint](../../../../ARCHITECTURE.md#glossary).
+//! Recognizes a true retry although its hash differs from the stored one.
 //!
-//! The record may have been written by an older release, with stricter options, or under another encryption key. So
-//! before the engine rejects a request as a mismatch, it calls [`Fingerprinter::recognize`], which computes and
-//! compares each fingerprint that the request could have had. No first request pays for that.
+//! The store keeps a *record* for each idempotency key, with a hash of the first request, its *fingerprint*. A request
+//! with the same key and another fingerprint is rejected. But suppose that the service is redeployed between a payment
+//! and its retry. The same request can then get another fingerprint, for three reasons:
+//!
+//! * A newer release of this crate hashes by other rules. Each set of rules is a [`Format`].
+//! * The user has relaxed the options, for example from comparing bytes to comparing parsed JSON.
+//! * An encrypted store mixes a secret into each fingerprint, and that secret was replaced.
+//!
+//! So before the engine rejects a request, it calls [`Fingerprinter::recognize`], which computes each fingerprint that
+//! the request could have had, and compares it with the record. No first request pays for that.
 
 use bytes::Bytes;
 use http::{HeaderName, request::Parts};
@@ -19,8 +26,8 @@ pub(crate) struct Retry<'a> {
     pub(crate) head: &'a Parts,
     pub(crate) body: &'a Bytes,
     pub(crate) callers: Callers<'a>,
-    /// The fingerprint in the request's claim. A request that has waited for a duplicate may have adopted the
-    /// fingerprint of that duplicate's record, which may be gone by now.
+    /// The fingerprint that the request currently uses. That is not always the one computed from `head` and `body`: a
+    /// request that has been recognized before has adopted the fingerprint of that record, which may be gone by now.
     pub(crate) own: Fingerprint,
 }
 
@@ -36,21 +43,24 @@ pub(crate) enum Callers<'a> {
 impl Fingerprinter {
     /// Returns the fingerprint with which `retry` continues, or `None` if `record` was stored for a different request.
     ///
-    /// `as_stored` keys a fingerprint with the same encryption key as the record's fingerprint, if that has one.
+    /// `as_stored` mixes the same secret into a fingerprint as the record's fingerprint has, if that has one.
     pub(crate) fn recognize(
         &self,
         retry: Retry<'_>,
         record: &Record,
         as_stored: impl Fn(Fingerprint) -> Fingerprint,
     ) -> Option<Fingerprint> {
+        // Only a layer for webhooks gives all requests the same fingerprint.
         if self.is_constant() {
             return self.is_same_event(retry, record, as_stored).then_some(record.fingerprint);
         }
 
         match self.find_stored_format(retry, record, as_stored)? {
-            // A record of 0.1.0 has no steps, so it can get the current fingerprint, which tells more callers apart.
+            // Release 0.1.0 derived no keys for other services from the fingerprint. So its record can get the current
+            // one, which tells more callers apart.
             Format::V0_1_0 => Some(retry.own),
-            // An interrupted run may have sent step keys to gateways, and those keys depend on the stored fingerprint.
+            // The first request may have called a payment gateway, with an idempotency key that derives from the stored
+            // fingerprint. The retry has to send the same key, or the gateway would charge again.
             Format::V0_1_1 | Format::V0_2_0 | Format::Current => Some(record.fingerprint),
         }
     }
@@ -82,7 +92,8 @@ impl Fingerprinter {
         let candidates = self.current_and_stricter_options();
 
         for &format in Format::possible_for(record.token) {
-            // Skipping a format that cannot give a new result saves hashing a large body again.
+            // The formats come newest first, so the next newer one has already failed. Skipping a format that gives the
+            // same result saves hashing a large body again.
             if !retry.may_differ_from_next_format(format) {
                 continue;
             }
@@ -110,15 +121,16 @@ impl Fingerprinter {
         if self.compares == Compares::MeaningOfBody {
             candidates.push(Self { compares: Compares::Meaning, ..by_bytes.clone() });
         }
-        // No body is both JSON and multipart, so these two candidates cover all four combinations of the two options.
+        // `canonical_json` and `multipart` can each be on or off. No body is both JSON and multipart, so only one of
+        // them matters for a request, and "both on" and "both off" cover all four combinations.
         candidates.push(by_bytes.clone().canonical_json().multipart());
         candidates.push(by_bytes);
         candidates
     }
 
-    /// Returns whether the releases with this format had these options. Version 0.1.0 could not compare by meaning.
+    /// Returns whether the releases with this format offered these options.
     fn existed_in(&self, format: Format) -> bool {
-        format > Format::V0_1_0 || self.custom.is_some() || self.compares == Compares::Bytes
+        format.can_compare_meaning() || self.custom.is_some() || self.compares == Compares::Bytes
     }
 }
 
@@ -141,7 +153,7 @@ impl<'a> Retry<'a> {
                     || is_multipart_or_gzip(&self.head.headers, self.body)
             }
             Format::V0_1_1 => self.credentials(format) != self.credentials(Format::V0_2_0),
-            // This format inverts the flag that precedes the credentials, which changes every request's fingerprint.
+            // The hash input of this format differs in one flag for every request.
             Format::V0_1_0 => true,
         }
     }

@@ -1,8 +1,11 @@
-//! Finds the key field in a form for `KeySource::form`, and tolerates malformed input.
+//! Finds the field with the idempotency key in a form, for `KeySource::form`, and tolerates malformed input.
 //!
-//! The fingerprinter's parser is strict, because a [fingerprint](../../../../ARCHITECTURE.md#glossary) must never treat
-//! two different requests as equal. If that parser finds no key, this module tries again, and also accepts a byte order
-//! mark, any boundary and bare line feeds.
+//! The crate has another parser for forms, which hashes a request to compare it with its retries. That parser is
+//! strict, because it must never treat two different requests as equal. But the application may accept a form that is
+//! slightly malformed, and missing its key would leave that form unprotected.
+//!
+//! So if the strict parser finds no key, this module tries again, and also accepts a byte order mark, any boundary and
+//! bare line feeds.
 
 use std::borrow::Cow;
 
@@ -21,7 +24,8 @@ const MULTIPART: &str = "multipart/form-data";
 ///
 /// Fails if the body is declared as a form, but cannot be read.
 pub(super) fn values<'a>(headers: &HeaderMap, body: &'a [u8], name: &str) -> Result<Vec<Cow<'a, [u8]>>, KeyError> {
-    // A key that the strict parser finds takes precedence, because records are stored under it.
+    // The strict parser goes first. Responses are stored under the keys that it finds, so if the lenient one read
+    // another key from the same form, a retry would miss its response.
     let strict_values = form_values(headers, body, name);
     if !strict_values.is_empty() || body.is_empty() {
         return Ok(strict_values);

@@ -1,7 +1,10 @@
-//! Renders the rejections of the preset for forms as HTML pages.
+//! Renders the layer's errors as HTML pages, for a layer that deduplicates forms.
 //!
-//! A visitor reads these pages, so each has a title and advice in plain words instead of a problem document. The advice
-//! must never lead to a second submission under a new key while the first may have taken effect.
+//! A visitor reads these pages, so each has a title and advice in plain words instead of JSON.
+//!
+//! Each rendered form has its own idempotency key in a hidden field. Reloading the error page sends the same key again,
+//! which is safe. Filling in a new form sends a new key, and so could pay twice. The advice must therefore never lead
+//! to a new form while the first submission may have taken effect.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, header};
@@ -25,7 +28,8 @@ pub(super) fn write_page(
     first_headers: Option<&HeaderMap>,
     response: &mut Response<Bytes>,
 ) {
-    // An unknown outcome that may still become known is worded like a submission that is still running.
+    // The first submission was interrupted, but `Retry-After` shows that it may still get a result. For the visitor,
+    // that is the same as a submission that is still running.
     let is_pending = *rejection == Rejection::OutcomeUnknown && response.headers().contains_key(header::RETRY_AFTER);
     let Wording { title, advice } = wording(if is_pending { &Rejection::InFlight } else { rejection }, info);
 
@@ -65,13 +69,12 @@ fn escape_html(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
 }
 
-/// Returns the title and the advice for a rejection, which have to be true in every mode, and also for a reload.
+/// Returns the title and the advice for a rejection.
 ///
-/// A reload sends the same key, so it is safer than a new form, which has a new key. The advice therefore never
-/// suggests a new form without a check while the first may have taken effect. Nor does it promise a single run, because
-/// a reload after a crash may run the handler again.
+/// They have to be true whatever the layer's options are, and also if the visitor has got here by a reload. No advice
+/// promises that the form is processed only once, because a reload after a crash may run the handler again.
 fn wording(rejection: &Rejection, info: RequestInfo) -> Wording {
-    // This title says nothing about earlier submissions, whose record the layer has not seen.
+    // This title says nothing about earlier submissions, because the layer has not looked them up in these cases.
     const REJECTED: &str = "This submission was not accepted";
     const SENT: &str = "This form was already submitted";
 

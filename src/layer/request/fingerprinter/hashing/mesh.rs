@@ -1,8 +1,17 @@
 //! Reads `X-Forwarded-Client-Cert`, in which each proxy of a service mesh describes the certificate of its client.
 //!
+//! The header identifies the caller, so it goes into the stored hash that a retry has to match. But a retry may come
+//! from another pod of the same service, and pass through another proxy. So only the parts that stay the same are kept:
+//!
+//! ```text
+//! By=spiffe://proxy;Hash=ab12;URI=spiffe://caller   becomes   URI=spiffe://caller
+//! By=spiffe://proxy;Hash=ab12                       becomes   Hash=ab12
+//! ```
+//!
 //! A line has one *element* for each proxy, separated by commas. An element consists of `key=value` *pairs*, separated
-//! by semicolons, as in `By=spiffe://proxy;Hash=ab12;URI=spiffe://caller`. `credentials` hashes only the pairs that
-//! identify the caller, because a retry may come from another pod, and pass through another proxy.
+//! by semicolons. A SPIFFE ID is a `spiffe://` URI that names a service.
+//!
+//! Changing these rules changes stored hashes, and so rejects retries after an upgrade. That needs a new `Format`.
 
 /// Returns a line without the pairs that may differ between two tries of one caller. All other bytes stay as they are.
 pub(super) fn callers_in(line: &[u8]) -> Vec<u8> {
