@@ -1,8 +1,15 @@
-//! Implements the store traits for `PostgresStore`, and routes each call to the module with its SQL.
+//! Routes each operation of `PostgresStore` to the module that has its SQL.
 //!
-//! `Store` and `Inspect` forward to the `ServerStore` that this store shares with MySQL. `ServerStore` groups
-//! concurrent calls into batches, acquires connections, and resends calls that have failed. It comes back through the
-//! trait [`Records`] for each statement on a [record](../../../ARCHITECTURE.md#glossary).
+//! ```text
+//! Store, Inspect -> ServerStore -> Records for PgDialect -> claims, fenced_writes, lookups, changes, purge
+//! (the macro below) (shared with   (this file)              (the SQL)
+//!                    MySQL)
+//! ```
+//!
+//! `ServerStore` acquires connections and retries failures. It also collects the concurrent writes of one kind, the
+//! *calls*, into a *batch* that shares one statement. Each call is about one *record*, the row of an idempotency key. A
+//! request *claims* its record, *renews* the claim while its handler runs, and then either *completes* the record with
+//! a response or *releases* (deletes) it.
 
 use std::time::Duration;
 
@@ -25,7 +32,7 @@ impl_store_traits!(
 );
 
 impl Records for PgDialect {
-    /// A batch of the purge is limited by the purge time instead of its number of rows.
+    /// There is no limit on the expired rows that one statement deletes. A timeout limits that statement instead.
     const PURGE_BATCH: usize = usize::MAX;
 
     fn bytes(call: &Call) -> usize {
@@ -39,12 +46,13 @@ impl Records for PgDialect {
         calls: &[Call],
         mode: SendMode,
     ) -> Result<Vec<WriteResult>, StoreError> {
-        // All other calls wait while the parts of a failed batch are resent, so a locked row has to fail quickly.
+        // `Fallback` means that a batch has failed, and is being resent in parts to find the call that caused it. All
+        // other calls wait meanwhile, so a locked row has to fail quickly.
         let lock_timeout_ms = match mode {
             SendMode::Batch => LOCK_TIMEOUT_MS,
             SendMode::Fallback => SHORT_LOCK_TIMEOUT_MS,
         };
-        let mut outcomes = write(table, session, calls, lock_timeout_ms).await?;
+        let mut outcomes = send_writes(table, session, calls, lock_timeout_ms).await?;
         repeated_writes::confirm(table, session, calls, &mut outcomes).await;
         Ok(outcomes)
     }
@@ -76,9 +84,9 @@ impl Records for PgDialect {
         session: &mut Session,
         id: &RecordId,
         token: Token,
-        unsettled: Duration,
+        keep_for: Duration,
     ) -> Result<Fenced, StoreError> {
-        changes::keep_abandoned(table, session, id, token, unsettled).await
+        changes::keep_abandoned(table, session, id, token, keep_for).await
     }
 
     async fn change_completed(
@@ -98,8 +106,11 @@ impl Records for PgDialect {
     }
 }
 
-/// Applies calls of one kind. The outcomes are not final until [`repeated_writes::confirm`] has checked them.
-async fn write(
+/// Sends calls that are all of the same kind, and returns their outcomes in the same order.
+///
+/// The outcomes are not final. A call that was resent after a broken connection may have found its own earlier write,
+/// which [`repeated_writes::confirm`] sorts out.
+async fn send_writes(
     table: &Table,
     session: &mut Session,
     calls: &[Call],

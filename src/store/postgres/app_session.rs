@@ -1,10 +1,26 @@
-//! Begins and rolls back transactions on the application's pool, and leaves each session as it was.
+//! Begins and rolls back the transactions in which the application's own code runs, on the application's pool.
 //!
-//! Both [transactional mode](super::transaction) and [`Attempt::commit`](super::commit) build on this module.
+//! That code is a [handler](super::transaction), or the closure of [`Attempt::commit`](super::commit). Its writes must
+//! commit only together with the store's row that tells a retry that they are done. But the server or sqlx can end the
+//! transaction while the code goes on. Its next `insert` would then commit by itself, and a retry would repeat it.
 //!
-//! The server or the driver can end a transaction while the application's code continues, and its further writes would
-//! then commit by themselves. So the store makes a session read-only outside of the transaction, and undoes that at the
-//! end. Behind a pooler it cannot do so, because the setting would reach other clients.
+//! So the store makes the session read-only for the time after the transaction, and *restores* it at the end:
+//!
+//! ```text
+//! begin
+//! set default_transaction_read_only = on    applies only to later transactions
+//! commit and chain                          keeps that setting, and starts a transaction that can still write
+//! ...                                       the application's code
+//! rollback and chain                        or, on success, the store's row
+//! reset default_transaction_read_only       restores the session
+//! commit and chain                          leaves an empty transaction, which sqlx ends on drop
+//! ```
+//!
+//! Behind a pooler such as PgBouncer, the setting would reach other clients, so the store leaves the session unchanged.
+//!
+//! The module also deals with a *switchover*, in which another server becomes the primary. The pool keeps its
+//! connections to the old one, which can no longer write. A sqlx `Transaction` cannot close its connection, so such a
+//! session is told to [terminate](TERMINATE) itself.
 
 use sqlx::{AssertSqlSafe, Connection, Error, PgConnection, PgPool, Postgres, Row, Transaction};
 
@@ -142,6 +158,7 @@ pub(super) async fn begin_on_primary(
         }
     }
 
+    // The test has a transaction of its own, at read committed, which a standby accepts.
     let test_and_begin =
         format!("begin isolation level read committed; {TERMINATE} {IF_READ_ONLY}; commit; {statements}");
     for _ in 0..pool.size() {
@@ -159,8 +176,8 @@ pub(super) async fn begin_on_primary(
 /// Rolls back and restores the session, usually in one round trip. Fails if the transaction had already ended, or if
 /// the connection is lost.
 ///
-/// If the session has become read-only, this terminates it, because the pool would otherwise hand it to the next
-/// handler.
+/// If the session is still read-only after it was restored, its server is no longer the primary. The session is then
+/// terminated, because the pool would otherwise hand it to the next handler.
 pub(super) async fn undo(
     connection: &mut PgConnection,
     kind: SessionKind,
@@ -181,7 +198,8 @@ pub(super) async fn undo(
     }
 
     // The transaction has not ended as it should, but the session still has to be restored. If that fails too, the
-    // connection is broken, and the pool closes it.
+    // session has terminated itself or the connection is broken. Either may mean a switchover, so the next transactions
+    // test their sessions first.
     let clean_up = format!("rollback; {restore} {TERMINATE} {IF_READ_ONLY}");
     if end_transaction::<Postgres>(connection, &clean_up).await.is_err() {
         switchover.note();

@@ -1,10 +1,23 @@
-//! The rare writes to a single record, which are not batched.
+//! The rare writes to one *record*, which is the row of an idempotency key.
 //!
-//! They replace a run's [fencing token](../../../ARCHITECTURE.md#glossary), change how long an abandoned record is
-//! kept, or erase, forget or amend a completed record. Each write applies only if the record has the expected token.
+//! A record is `STARTED` while a request owns it, and `COMPLETED` once it has a response. Ownership is a *lease* that
+//! ends at `lease_until`. A started record whose lease has ended is *abandoned*, as after a crash.
 //!
-//! None of them waits long for a lock. They fail with [`Retry::RowLocked`], and `ServerStore` tries again later without
-//! holding a connection. The placeholders in braces are explained in [`statements`](super::statements).
+//! | function | applies to | effect |
+//! | --- | --- | --- |
+//! | [`replace_token`] | a started record | gives it a new owner's token and lease |
+//! | [`keep_abandoned`] | an abandoned record | changes when it expires |
+//! | [`erase`] | a completed record | replaces the response and deletes the receipts, but the key stays used |
+//! | [`forget`] | a completed record | deletes it, so that the key counts as new |
+//! | [`amend`] | a completed record | gives it a new response, token and expiry |
+//!
+//! Each write names the *token* that it expects in the record, and returns [`Fenced::Lost`] if another owner has
+//! replaced that token. *Receipts* are rows of a second table, which hold the results of the request's own
+//! transactions.
+//!
+//! No write waits long for a lock. It fails with [`Retry::RowLocked`], and the caller tries again without holding a
+//! connection meanwhile. In the SQL, `{$5::int8}` is the time that lies `$5` microseconds from now, and `{settings …}`
+//! sets the lock timeout. [`statements`](super::statements) explains all placeholders.
 
 use std::time::Duration;
 
@@ -21,10 +34,13 @@ use crate::{
     store::{Claim, Fenced, RecordId, StoreError, Token, error::Retry, lifetime::purge_after},
 };
 
-/// Gives a record a new token, unless the record is locked. Returns no row if the run has lost the record.
+/// Replaces the token `$9` of a record with `$3`, unless the record is locked.
 ///
-/// A record that already has the new token is written unchanged, which [confirms](super::repeated_writes) the earlier
-/// try of the call.
+/// `owned` finds the record without a lock, and `unlocked` tries to lock it. Together they tell three results apart: no
+/// row if the record has another owner, 0 if it is locked, and 1 if it was written.
+///
+/// If the record already has `$3`, an earlier try has succeeded and its reply was lost (`is_repeated`). The row is then
+/// written unchanged, so that this commit waits until a synchronous standby has the earlier write too.
 pub(super) const REPLACE_TOKEN: &str = r"
 with owned as (
     select from {table} t
@@ -81,8 +97,9 @@ pub(super) async fn replace_token(
     Ok(Fenced::Applied)
 }
 
-/// Changes the expiry of an abandoned record. The end of its lease stays as it is.
-pub(super) const KEEP: &str = r"
+/// Changes the expiry of an abandoned record, and `purge_at`, the indexed time at which the purge looks at it. The end
+/// of its lease stays as it is.
+pub(super) const KEEP_ABANDONED: &str = r"
 update {table} t set expires_at = t.lease_until + $5::int8 * interval '1 microsecond',
     purge_at = clock_timestamp() + $6::int8 * interval '1 microsecond'
 from {settings $4::int8}

@@ -1,8 +1,11 @@
-//! The checks with which `PostgresStore::check` finds a wrong configuration at startup.
+//! The checks with which `PostgresStore::check` finds a wrong configuration at startup, before a request does.
 //!
-//! They cover the table, the privileges of the store's role, and the settings that would make
-//! [receipts](../../../ARCHITECTURE.md#glossary) unreliable. None of them changes anything: the trial writes run in a
-//! transaction that is rolled back. The check for a connection pooler is in [`pooler`](super::pooler).
+//! * `Table::check` tests the table's format and indexes. It then sends the writes of a request for a made-up key, and
+//!   rolls them back. That reveals missing privileges, and triggers or policies that get in the way.
+//! * The other checks protect *receipts*. A receipt is a row that commits together with the application's writes, and
+//!   tells a retry not to repeat them. It belongs to a *record*, the row of an idempotency key, through a foreign key.
+//!
+//! No check changes the database. The check for a connection pooler is in [`pooler`](super::pooler).
 
 use std::slice;
 
@@ -36,7 +39,7 @@ where not has_table_privilege($1::text, needed)";
 
 const FIND_CITUS: &str = "select extname::text from pg_extension where extname = 'citus'";
 
-/// The warning for a database that uses Citus.
+/// The warning for a database that uses Citus, an extension that spreads tables over several servers.
 ///
 /// If a transaction has written to only one worker, Citus commits on that worker first, and then on the coordinator.
 /// The second commit contains the receipt, and can fail.
@@ -47,8 +50,9 @@ const CITUS_WARNING: &str = "the database uses Citus, which is not supported for
 impl Table {
     /// Checks the table's format, its indexes and constraints, and that the store's writes work.
     pub(super) async fn check(&self) -> Result<(), StoreError> {
-        // The tables may have been swapped since the store's first call. So the records table is looked up again now,
-        // and the receipts table on its next use. A store that has already resolved its table keeps its statements.
+        // An administrator may have replaced the tables since the store's first call, so the check must not trust what
+        // is cached. `look_up` tests the records table again. Its result is saved only if the store has none yet.
+        // `forget_table` makes the store search for the receipts table again on its next use.
         let resolved = self.look_up().await?;
         let _ = self.dialect.resolved.set(resolved);
         self.resolve().await?.receipts.forget_table();
@@ -65,7 +69,8 @@ impl Table {
         Ok(())
     }
 
-    /// Claims, renews and completes a trial record, purges no records, and rolls everything back.
+    /// Inserts a trial record, extends its lease and stores a response in it, as a request would. Then runs the
+    /// statement that deletes expired records, with a limit of 0, and rolls everything back.
     async fn try_writes(&self, connection: &mut PgConnection) -> Result<(), StoreError> {
         let name = self.name();
         let to_store_error = |error| self.to_store_error(error);
@@ -107,8 +112,8 @@ impl Table {
         execute(connection, self.dialect.protocol, statement, &values).await
     }
 
-    /// Fails if the receipts table exists, but the store's sessions would not delete receipts together with their
-    /// record.
+    /// Fails if the receipts table exists, but the store's sessions have `session_replication_role = replica`. That
+    /// turns foreign keys off, so receipts would not be deleted together with their record.
     pub(super) async fn check_foreign_keys(&self) -> Result<(), StoreError> {
         let access = self.describe_receipts().await?;
         if access.is_some_and(|access| access.is_replica) {
@@ -122,6 +127,7 @@ impl Table {
     /// A migration does not fix that, because it would block writes while it rewrites the table.
     pub(super) async fn check_receipts_logged(&self) -> Result<(), StoreError> {
         let receipts = quoted(&self.receipts_name());
+        // The column `name_hash` tells the store's table from another application's table of the same name.
         let find_unlogged = format!(
             "select c.oid::regclass::text from pg_class c \
              join pg_attribute on attrelid = c.oid and attname = 'name_hash' \

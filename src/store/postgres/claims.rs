@@ -1,12 +1,21 @@
-//! Sends [claims](../../../ARCHITECTURE.md#glossary), which make a run the owner of a record.
+//! Sends *claims*, the writes that decide which of several requests with the same idempotency key may run its handler.
 //!
-//! A claim inserts its record if that is absent, and the primary key accepts only one of several concurrent claims. An
-//! expired record is deleted first, because reusing its row would keep its receipts. An abandoned record is taken over
-//! if the claim names its fencing token. Any other record is returned unchanged.
+//! The table has one row, a *record*, for each key. A claim tries to make its request the owner, by writing its unique
+//! *token* and a *lease*, the time for which it owns the record. What happens depends on what is there:
 //!
-//! [`adapter`](super::adapter) calls [`claim_one`] for a single claim, and [`claim_batch`] for several. The
-//! placeholders in braces are explained in [`statements`](super::statements), and the planner hints in
-//! [`batches`](super::batches).
+//! | the record is | the claim |
+//! | --- | --- |
+//! | absent | inserts it. The primary key lets only one of several concurrent claims do so |
+//! | expired | deletes it and inserts a new one. An update would keep its *receipts*, the rows that refer to it |
+//! | *abandoned*: its lease has ended without a response | *takes it over*, if `claim.replaces` is the record's token |
+//! | anything else | returns it unchanged |
+//!
+//! [`claim_one`] does that for a single claim, and [`claim_batch`] for the claims of concurrent requests together. In a
+//! batch, a claim is *undecided* until a statement has produced its result.
+//!
+//! In the SQL, `{$5::int8}` or `{m.term}` is the time that lies that many microseconds from now, `{record}` lists the
+//! columns of a record, and `{settings …}` sets the lock timeout ([`statements`](super::statements) has the details).
+//! `{by_index}`, `offset 0` and `m.ord + 0 = m.ord` only [steer the planner](super::batches).
 
 use std::{iter, time::Duration};
 
@@ -31,7 +40,7 @@ use crate::store::{
 };
 
 /// How often a batch tries to replace records. The second try serves claims that have raced with another instance.
-const REPLACE_TRIES: u32 = 2;
+const REPLACE_ROUNDS: u32 = 2;
 
 /// Claims one record. This takes one round trip if the record is absent.
 pub(super) async fn claim_one(
@@ -54,7 +63,8 @@ pub(super) async fn claim_one(
         if let Some(row) = rows.first()
             && let Some(claimed) = read_claimed(row)?
         {
-            // A takeover that has lost a race still reads the abandoned record from its snapshot.
+            // The row shows a record that this claim should have taken over, yet it has not. So another claim was
+            // faster, and the `select` still saw the old row in its snapshot. The next try sees the new owner.
             let has_lost_race = claim.may_take_over(&claimed);
             if has_lost_race && try_number < MAX_TRIES {
                 continue;
@@ -72,6 +82,9 @@ pub(super) async fn claim_one(
 
 /// Inserts one record if it is absent, and returns a row only in that case. Most claims are new, so an existing record
 /// is not read here.
+///
+/// The leading `1` stands where a batch has the number of the claim, so that [`read_claimed`] can read all claim
+/// statements.
 pub(super) const INSERT: &str = r"
 insert into {table}
     (scope, idempotency_key, status, attempt, token, request_hash, lease_until, expires_at, purge_at)
@@ -128,7 +141,8 @@ fn remove_expired_parameters(id: &RecordId, lock_timeout_ms: i64) -> [Value<'_>;
 
 /// Claims the records of a batch. Each statement serves all claims that are still undecided.
 ///
-/// A claim whose record is locked or keeps changing is [set aside](set_aside), so that it delays no other claim.
+/// A claim whose record is locked or keeps changing gets the error of [`set_aside`]. The caller then resends that claim
+/// alone, so that it delays no other.
 pub(super) async fn claim_batch(
     table: &Table,
     session: &mut Session,
@@ -138,7 +152,7 @@ pub(super) async fn claim_batch(
     let mut claims = Claims::new(calls);
     insert_or_read(table, session, &mut claims, lock_timeout_ms).await?;
 
-    for _ in 0..REPLACE_TRIES {
+    for _ in 0..REPLACE_ROUNDS {
         if let Err(error) = replace_records(table, session, &mut claims, lock_timeout_ms).await {
             // Some claims may have been written by now, so the error must fail only the undecided ones.
             return Ok(claims.into_outcomes(|| error.clone()));
@@ -308,22 +322,25 @@ fn read_claimed(row: &PgRow) -> Result<Option<Claimed>, StoreError> {
 
 /// Returns the time until the `purge_at` that a claim writes.
 ///
-/// `purge_at` is indexed, and a distant value marks a record for the recovery scan. Instead of that mark, a new record
-/// gets the `purge_at` that its response will need, so that the completion changes no index. If the run reaches a step,
-/// the renewal that saves the step sets the mark.
+/// `purge_at` is an indexed column with two uses. The purge finds expired records by it. And a value decades away
+/// *marks* a record that is kept until its work is finished, so that a background scan can find it after a crash.
+///
+/// Most requests simply finish, and replacing their mark would cost an index update each. So a new record that would be
+/// marked gets the `purge_at` that its response will probably need, such as one day from now. If the handler starts a
+/// step that a crash could leave half done, the write that saves the step sets the mark.
 pub(super) fn initial_purge_delay(claim: &Claim) -> Duration {
-    let unsettled = claim.lease.unsettled;
+    let kept_after_lease = claim.lease.unsettled;
     let is_takeover = claim.replaces.is_some();
-    let would_be_marked = unsettled >= Kept::UntilFinished.lifetime();
+    let would_be_marked = kept_after_lease >= Kept::UntilFinished.lifetime();
 
     if let Some(retention_secs) = claim.likely_retention
         && would_be_marked
         && !is_takeover
     {
         let retention = Duration::from_secs(retention_secs.get().into());
-        return unsettled.min(retention);
+        return kept_after_lease.min(retention);
     }
-    purge_after(unsettled)
+    purge_after(kept_after_lease)
 }
 
 /// Returns the token that a claim replaces. A claim that replaces none gets the nil token, which no record has.

@@ -1,11 +1,26 @@
-//! Completes a [record](../../../ARCHITECTURE.md#glossary) inside its handler's transaction.
+//! Stores a handler's response inside the handler's own transaction.
 //!
-//! [`transaction`](super::transaction) calls [`complete`] when a handler in transactional mode has returned its
-//! response. If possible, one message calls a [server-side function](super::function) and commits. Otherwise a plain
-//! statement completes the record, and the caller commits in a further round trip.
+//! In transactional mode, a handler's writes must commit together with its response, or a retry would repeat them. The
+//! store has one row for each idempotency key, the *record*. To *complete* the record is to save the response in it.
+//! That has to fail in two cases, so that the handler's writes do not commit:
 //!
-//! The handler may have switched to a role for row-level security, which has no access to the store's table. So the
-//! record is completed under the store's role, and the handler gets its role back for the commit.
+//! * This execution of the handler, the *run*, has lost the record, for example to a retry that took over while it was
+//!   slow. Each owner writes its own token into the record, so the token then differs.
+//! * The handler has ended the transaction itself.
+//!
+//! [`complete`] has two ways to do that, whose conditions and parameters have to stay alike:
+//!
+//! | way | when | commit |
+//! | --- | --- | --- |
+//! | the server-side function of [`function_body`] | if [`may_call_function`] | in the same round trip |
+//! | the statement [`COMPLETE_IN_TRANSACTION`] | otherwise | by the caller |
+//!
+//! # Roles
+//!
+//! The handler may have run `set role` for row-level security, and that role may have no access to the store's table.
+//! So the record is completed under the store's role, and the handler gets its role back for the commit. That costs a
+//! round trip, which is skipped for a database user that cannot switch roles. If such a user is granted a role later
+//! and a handler uses it, that request fails, and the store handles roles from then on.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -31,8 +46,9 @@ use crate::store::{
     },
 };
 
-/// The size of the largest completion that is sent as text. Parsing a longer one costs more than a round trip.
-const MAX_TEXT_BYTES: usize = 8 << 10;
+/// The size of the largest completion whose values are written into the SQL text. Parsing a longer text costs more than
+/// the round trip that it saves.
+const MAX_INLINE_BYTES: usize = 8 << 10;
 
 /// Completes the record of `call` in the transaction that is open on the connection, and commits if that needs no
 /// further round trip.
@@ -61,8 +77,9 @@ pub(super) const SAVE_ROLE: &str =
 
 /// Switches to the store's role until the transaction ends.
 ///
-/// It also gives the session back the role that [`SAVE_ROLE`] has saved. So if a handler forgot `local`, its role does
-/// not leak to the next user of the connection.
+/// `was.role` is the handler's role, and `was.kept` is the one that [`SAVE_ROLE`] has saved. The first two columns are
+/// results, and are named below. The third makes `was.kept` the session's role again, so that a `set role` without
+/// `local` does not leak to the next user of the connection. The fourth makes the switch, and so has to come last.
 pub(super) const SWITCH_ROLE: &str = r"
 select was.role, (coalesce(was.kept, '') = '' and was.role not in ('none', session_user))::int4,
     case when was.kept <> '' then set_config('role', was.kept, false) end, set_config('role', {role}, true)
@@ -93,10 +110,10 @@ async fn switch_to_store_role(
 
 /// Returns whether the completion may be sent as a call of the function, whose text contains the key and the response.
 fn may_call_function(table: &Table, resolved: &Resolved, call: &Call) -> bool {
-    if !resolved.has_complete_function.load(Relaxed) || table.hides_values || call.bytes() > MAX_TEXT_BYTES {
+    if !resolved.has_complete_function.load(Relaxed) || table.hides_values || call.bytes() > MAX_INLINE_BYTES {
         return false;
     }
-    // The text must stay out of sqlx's log.
+    // The text must stay out of sqlx's log. So either sqlx logs no statements, or the store can mute it for this one.
     !table.transaction_pool.is_application_logged() || can_mute()
 }
 
@@ -114,23 +131,26 @@ async fn call_function_and_commit(
     let complete = Function::Complete.call(&resolved.name, values.iter().map(scalar_literal));
     let restore = sessions.kind().restore_writes();
 
-    // An empty transaction stays open, and the driver ends it.
+    // `restore` makes the session writable for its next user. sqlx does not know of this commit, and will still send a
+    // rollback, so `and chain` leaves an empty transaction open for that.
     let message = AssertSqlSafe(format!("{complete}; {restore} COMMIT and chain"));
     let Err(error) = muted(sqlx::raw_sql(message).execute(connection)).await else {
         return Ok(Completion::Committed);
     };
 
+    // The flag `has_complete_function` only chooses between the two ways to complete, so `Relaxed` is enough.
     if is_forbidden(&error) {
-        // The privilege was revoked, or the handler has switched to a role that lacks it.
+        // The privilege was revoked, or the handler has switched to a role that lacks it. The error does not say
+        // which, so later requests prepare for both.
         resolved.has_complete_function.store(false, Relaxed);
-        sessions.note_role_switch();
+        sessions.enable_role_handling();
         return Err(table.to_store_error(error));
     }
     match sqlstate(&error).as_deref() {
         Some(RUN_LOST) => Ok(Completion::Uncommitted(Committed::Lost)),
         Some(TRANSACTION_ENDED) => Ok(Completion::Uncommitted(Committed::Ended)),
         Some(UNEXPECTED_ROLE) => {
-            sessions.note_role_switch();
+            sessions.enable_role_handling();
             Err(unexpected_role())
         }
         Some(UNDEFINED_FUNCTION) => {
@@ -144,14 +164,18 @@ async fn call_function_and_commit(
 /// A condition that is true if the handler has switched to another role.
 pub(super) const HAS_ROLE: &str = "current_setting('role') not in ('none', session_user)";
 
-/// A further condition on the record `t`, which is false once the layer has ended the record's lease.
+/// A further condition on the record `t`, which is false once the run has been given up on purpose.
 ///
-/// The layer may end the lease if a commit times out, and nothing of the run may commit after that. A lease that has
-/// merely expired still allows the commit.
+/// A run owns its record until `lease_until`. If a commit times out, the middleware may stop waiting and end that
+/// lease, and the commit must not succeed afterwards. Ending a lease sets `lease_until` to no later than `updated_at`.
+/// A lease that has merely expired is still later than `updated_at`, and allows the commit.
 pub(super) const UNLESS_ABANDONED: &str = "and t.lease_until > t.updated_at";
 
 /// Returns the body of [`Function::Complete`], which is the function form of [`COMPLETE_IN_TRANSACTION`]. Where that
-/// statement returns no row, the function raises an error.
+/// statement returns no row, the function raises an error. [`parameters`] lists `$1` to `$7`.
+///
+/// The store uses an installed function only if its source equals this text. So any edit, even of whitespace or of an
+/// inserted constant, needs a new number in the function's name.
 pub(super) fn function_body(table: &str) -> String {
     format!(
         "
@@ -195,13 +219,18 @@ fn parameters<'a>(call: &'a Call, handler_role: Option<&'a str>) -> Vec<Value<'a
     ]
 }
 
-/// Completes a record in a handler's transaction, which is committed immediately afterwards. It completes nothing and
-/// returns no row if the run has lost its record, or if the handler has ended its transaction.
+/// Completes a record in a handler's transaction, which the caller commits next. It completes nothing and returns no
+/// row if the run has lost its record, or if the handler has ended its transaction.
 ///
-/// If the commit never arrives because the process or the network stopped, the idle timeout soon ends the session and
-/// unlocks the record. The lock timeout leaves time for a renewal of the same run, which may wait for an fsync or a
-/// standby. The `returning` clause restores the handler's lock timeout and role for the commit, which checks deferred
-/// constraints. The placeholders in braces are explained in [`statements`](super::statements).
+/// Read it from the inside out. The placeholders in braces are explained in [`statements`](super::statements).
+///
+/// * `was` saves the handler's lock timeout. It has a row only while the handler's transaction is open.
+/// * `settings` sets two timeouts. If the commit never arrives, the idle timeout ends the session and unlocks the
+///   record. The lock timeout leaves time for a renewal of the run's own lease, which may wait for an fsync or a
+///   standby.
+/// * `offset 0` keeps the planner from merging the subqueries, so they run in this order.
+/// * `purge_at` tells the purge when to look at the row. It is indexed, so it is left alone if it is close enough.
+/// * `returning` restores the handler's lock timeout and role for the commit, which checks deferred constraints.
 pub(super) const COMPLETE_IN_TRANSACTION: &str = "
 update {table} t set
     status = 'COMPLETED', response_status = $5::int8, response_body = $4::bytea,
@@ -241,7 +270,7 @@ async fn complete_with_statement(
         Err(error) if is_refused_after_end(table, &error) => return Ok(Committed::Ended),
         Err(error) => {
             if is_forbidden(&error) {
-                sessions.note_role_switch();
+                sessions.enable_role_handling();
             }
             return Err(table.to_store_error(error));
         }
@@ -256,10 +285,11 @@ async fn complete_with_statement(
         return Ok(Committed::Ended);
     };
 
-    // A role that the store has not switched away from may not see the record, and the session would keep that role. So
-    // the transaction has to roll back.
+    // The store believed that the handler could not switch roles, but it has. Its role may not see the record, which
+    // would look like a lost record. And no role was saved to which the session could return. So the transaction has to
+    // roll back.
     if handler_role.is_none() && read_flag(row, HAS_ROLE_COLUMN)? {
-        sessions.note_role_switch();
+        sessions.enable_role_handling();
         return Err(unexpected_role());
     }
     Ok(if is_applied { Committed::Applied } else { Committed::Lost })
@@ -271,8 +301,8 @@ fn statement_protocol(table: &Table) -> Protocol {
     if may_be_logged { table.dialect.protocol.hiding_values() } else { table.dialect.protocol }
 }
 
-/// Returns whether a write has failed because the store made the session read-only outside of the handler's
-/// transaction.
+/// Returns whether the write has failed because the handler had ended its transaction. Unless a pooler shares the
+/// session, the store has made all later transactions read-only, and this is the error that they give.
 fn is_refused_after_end(table: &Table, error: &Error) -> bool {
     has_code(error, READ_ONLY_SQL_TRANSACTION) && table.dialect.handler_sessions.kind().is_dedicated()
 }

@@ -1,7 +1,19 @@
-//! The state of a PostgreSQL store, and the classification of the server's errors.
+//! What the code that PostgreSQL shares with MySQL needs to know about PostgreSQL.
 //!
-//! The code that PostgreSQL shares with MySQL is generic over a [`Dialect`], which [`PgDialect`] implements. Through
-//! that trait, the shared code finds the table, prepares a connection, and learns whether a failed call may be resent.
+//! That code is generic over a [`Dialect`], which [`PgDialect`] implements. It asks the dialect two things:
+//!
+//! * Where is the table? The store's first call *resolves* it: it looks up the table's schema on the server, and builds
+//!   all statements for that name. The result is kept in [`Resolved`].
+//! * What should happen after an error? The writes of concurrent requests, the *calls*, share one statement, the
+//!   *batch*. So one bad value or one locked row can fail many requests, and the error has to say what to do:
+//!
+//! | error | [`Retry`] |
+//! | --- | --- |
+//! | a broken connection | `Resend`: send the calls once more |
+//! | a lock timeout | `RowLocked`: find the call with the locked row, and let it wait alone |
+//! | a deadlock or a serialization failure | `Conflict`: try a few more times |
+//! | one that every call would get, such as a full disk or a missing table | none |
+//! | any other error of the server | `SplitBatch`: send each call alone |
 
 use std::{
     sync::{
@@ -17,11 +29,12 @@ use tokio::sync::OnceCell;
 use super::{
     app_session::IF_READ_ONLY,
     function::UsableFunctions,
+    handler_sessions::HandlerSessions,
     protocol::Protocol,
-    session::{self, LastTimeout, Session},
+    session::Session,
     sqlstate::{self, class},
     statements::{Statements, TAG},
-    transaction::HandlerSessions,
+    timed_out::{self, LastTimeout},
 };
 use crate::store::{
     StoreError,
@@ -37,18 +50,6 @@ use crate::store::{
 
 const DEFAULT_PURGE_TIME: Duration = Duration::from_secs(1);
 
-/// The classes of errors that do not depend on a call's values, so that splitting its batch would not help.
-const CLASSES_THAT_FAIL_EVERY_CALL: [&str; 8] = [
-    class::INSUFFICIENT_RESOURCES,
-    class::OPERATOR_INTERVENTION,
-    class::SYSTEM_ERROR,
-    class::INTERNAL_ERROR,
-    class::SYNTAX_ERROR_OR_ACCESS_RULE_VIOLATION,
-    class::INVALID_SCHEMA_NAME,
-    class::INVALID_CATALOG_NAME,
-    class::INVALID_AUTHORIZATION_SPECIFICATION,
-];
-
 /// The store's table on PostgreSQL, with its settings and its connections.
 pub(super) type Table = server::Table<PgDialect>;
 
@@ -56,26 +57,32 @@ pub(super) type Table = server::Table<PgDialect>;
 #[derive(Clone)]
 pub(super) struct PgDialect {
     pub(super) protocol: Protocol,
-    /// The timeout for one batch of a purge.
+    /// The timeout for one statement that deletes expired rows.
     pub(super) purge_time: Duration,
     /// What the store's first call has found out about the table.
     pub(super) resolved: Arc<OnceCell<Arc<Resolved>>>,
+    /// When a statement last timed out, which the server may still be running.
     pub(super) last_timeout: Arc<LastTimeout>,
+    /// What the store has learned about the sessions in which handlers' transactions run.
     pub(super) handler_sessions: Arc<HandlerSessions>,
 }
 
 /// What the store knows about its table, once it has looked the table up on the server.
+///
+/// A *receipt* is a row that proves that one of the application's transactions has committed. The flags only choose
+/// between forms of SQL, and publish no other data, so they are `Relaxed`.
 #[derive(Debug)]
 pub(super) struct Resolved {
     /// The quoted name of the table with its schema, so that a changed search path cannot redirect a statement.
     pub(super) name: String,
     pub(super) statements: Statements,
-    /// Whether the store can call the [function](super::function) that completes a record.
+    /// Whether the store can call the optional [function](super::function) that stores a response.
     pub(super) has_complete_function: AtomicBool,
     /// Whether the store can call the function that inserts a receipt.
     pub(super) has_receipt_function: AtomicBool,
     /// Whether the store can call the two functions that switch roles around a receipt.
     pub(super) has_role_functions: AtomicBool,
+    /// Whether the receipts table exists, and the calls that wait to read it.
     pub(super) receipts: Receipts,
     /// Whether transactions are serializable by default. This is known once the receipts table was found.
     pub(super) is_serializable: AtomicBool,
@@ -158,7 +165,7 @@ impl Dialect for PgDialect {
     }
 
     fn prepare(table: &Table, session: &mut Session) -> impl Future<Output = Result<(), StoreError>> + Send {
-        session::terminate_timed_out(table, session)
+        timed_out::terminate_timed_out(table, session)
     }
 
     async fn can_write(connection: &mut PgConnection) -> Result<bool, Error> {
@@ -181,6 +188,7 @@ impl Dialect for PgDialect {
             sqlstate::SERIALIZATION_FAILURE | sqlstate::DEADLOCK_DETECTED => {
                 StoreError::unavailable(error).with_retry(Retry::Conflict)
             }
+            // The first two of the five characters of a SQLSTATE are its class.
             _ => convert_by_class(&code[..2], error),
         }
     }
@@ -193,7 +201,8 @@ impl Dialect for PgDialect {
             sqlstate::UNTRANSLATABLE_CHARACTER
             | sqlstate::CHARACTER_NOT_IN_REPERTOIRE
             | sqlstate::STRING_DATA_RIGHT_TRUNCATION => true,
-            // If the error names no constraint, a partition is missing or the server has run out of transaction IDs.
+            // These codes have other causes too, such as a missing partition or a server that has run out of
+            // transaction IDs. Only an error that names a constraint is about the value.
             sqlstate::CHECK_VIOLATION | sqlstate::UNIQUE_VIOLATION | sqlstate::PROGRAM_LIMIT_EXCEEDED => {
                 error.as_database_error().is_some_and(|error| error.constraint().is_some())
             }
@@ -202,12 +211,25 @@ impl Dialect for PgDialect {
     }
 }
 
+/// The classes of errors that do not depend on a call's values, so that splitting its batch would not help.
+const CLASSES_THAT_FAIL_EVERY_CALL: [&str; 8] = [
+    class::INSUFFICIENT_RESOURCES,
+    class::OPERATOR_INTERVENTION,
+    class::SYSTEM_ERROR,
+    class::INTERNAL_ERROR,
+    class::SYNTAX_ERROR_OR_ACCESS_RULE_VIOLATION,
+    class::INVALID_SCHEMA_NAME,
+    class::INVALID_CATALOG_NAME,
+    class::INVALID_AUTHORIZATION_SPECIFICATION,
+];
+
 /// Converts a database error whose exact SQLSTATE needs no special treatment.
 fn convert_by_class(error_class: &str, error: Error) -> StoreError {
     if CLASSES_THAT_FAIL_EVERY_CALL.contains(&error_class) {
         return StoreError::unavailable(error);
     }
 
+    // "Rejected" tells the caller that the same value will always fail. "Unavailable" lets it try again later.
     let rejects_value = match error_class {
         class::DATA_EXCEPTION | class::INTEGRITY_CONSTRAINT_VIOLATION => true,
         class::PROGRAM_LIMIT_EXCEEDED => PgDialect::is_about_values(&error),

@@ -1,10 +1,17 @@
-//! The statements with which a run renews its lease, completes its record or releases it.
+//! The statements with which a request updates the *record* that it owns, which is the row of its idempotency key.
 //!
-//! Each of them changes a record only if that record is live, is not completed, and still has the run's
-//! [fencing token](../../../ARCHITECTURE.md#glossary). So a run that a retry has superseded cannot write anything.
+//! * [`RENEW`] extends the *lease*, the time for which the request owns the record, while its handler runs.
+//! * [`COMPLETE`] and [`COMPLETE_ONE`] store the response.
+//! * [`RELEASE`] deletes the record, so that a retry runs as a new request.
 //!
-//! [`adapter`](super::adapter) chooses the statement and sends it. The placeholders in braces are explained in
-//! [`statements`](super::statements), and the planner hints in [`batches`](super::batches).
+//! Say request A pauses until its lease ends, and its retry B takes the record over. When A wakes up, it must not
+//! overwrite B's response. So each owner puts a unique *token* into the record, and each statement here is *fenced*: it
+//! changes only an unexpired record that has no response yet, and still has the caller's token.
+//!
+//! Most statements serve a [batch](super::batches) of concurrent writes, the *calls*, with one array element for each
+//! call. In the SQL, `{m.term}` or `{$6::int8}` is the time that lies that many microseconds from now, and
+//! `{settings …}` sets the lock timeout ([`statements`](super::statements) has the details). `{by_index}`, `limit`,
+//! `is true` and `m.ord + 0 = m.ord` only steer the planner.
 
 use std::time::Duration;
 
@@ -27,11 +34,15 @@ use crate::{
 /// What a renewal sends in place of a step list if it has no new steps. [`RENEW`] then keeps the stored list.
 const NO_NEW_STEPS: &[u8] = &[];
 
-/// Renews the leases of a batch, moves each record's expiry by the same amount, and saves new step lists.
+/// Renews the leases of a batch, and moves each record's expiry by the same amount.
 ///
-/// A step list that arrives late never replaces a newer one. A lease of zero ends no later than `updated_at`, which
-/// [`UNLESS_ABANDONED`](super::completion::UNLESS_ABANDONED) relies on. `purge_at` changes only if it would
-/// be too late, or if the record has yet to be marked for the recovery scan.
+/// * A renewal may also save the *step list*, the handler's progress so far. It is kept in `response_body` until there
+///   is a response. `{is_late}` keeps a delayed renewal from replacing a newer list.
+/// * A term of zero gives the record up. Its lease then ends no later than `updated_at`, by which
+///   [`UNLESS_ABANDONED`](super::completion::UNLESS_ABANDONED) tells it from a lease that has merely expired.
+/// * `purge_at` tells the purge when to look at the row. It is indexed, so it is left alone unless it is later than the
+///   new value, or over a year earlier. The latter happens when the record is first *marked*: a value decades away lets
+///   the background scan for unfinished work find it.
 pub(super) const RENEW: &str = r"
 update {table} t set
     lease_until = case when m.term = 0 then statement_timestamp() else {m.term} end,
@@ -80,8 +91,8 @@ pub(super) fn renew_parameters(calls: &[Call], lock_timeout_ms: i64) -> Vec<Valu
 
 /// Stores the responses of a batch, and thereby completes their records.
 ///
-/// `purge_at` is never later than `expires_at`, and here at most an hour earlier. If it is already in that range, it
-/// stays as it is. Then no indexed column changes, and the new row version needs no new index entries.
+/// The purge finds expired records by the indexed `purge_at`, which must not be later than `expires_at`. If it is at
+/// most an hour earlier, it stays as it is. Then no indexed column changes, and the update needs no new index entries.
 pub(super) const COMPLETE: &str = r"
 update {table} t set
     status = 'COMPLETED', response_status = m.code, response_body = m.body,

@@ -1,9 +1,20 @@
-//! Creates, finds and calls the server-side functions, which let a write share one message with its commit.
+//! Creates, finds and calls the store's optional PL/pgSQL functions.
 //!
-//! That saves a round trip, during which the write would hold one of the application's connections. A function that
-//! writes raises an error unless it has written its row, so the server then skips the `commit` that follows it. The
-//! functions hold no data, run with their caller's privileges, and are optional: without them, the store sends plain
-//! statements.
+//! At the end of an application's transaction, the store adds one write that tells a retry that the work is done. It
+//! either stores the response in the key's row (it *completes* the *record*), or inserts a *receipt*, a row with the
+//! result of an `Attempt::commit` closure. The commit must not happen unless that write has succeeded.
+//!
+//! Waiting for the write's result would hold the application's connection for one more round trip. A function raises an
+//! error unless it has written its row, so the store can send both at once, and the server skips the commit after an
+//! error:
+//!
+//! ```text
+//! select "idempotency_keys_complete_1"(...); COMMIT and chain
+//! ```
+//!
+//! The functions hold no data, and run with their caller's privileges. Without them, the store sends plain statements.
+//! It uses an installed function only if its source equals the body in this crate, so **any edit of a body needs a new
+//! number in [`Function::name`]**. That includes the constants that a body inserts.
 //!
 //! The alternatives are worse. The same statement as text would be planned each time. `prepare` needs session state,
 //! which poolers do not keep. With a procedure, `pg_stat_statements` would keep an entry for each `call`, including its
@@ -14,11 +25,16 @@ use sqlx::{AssertSqlSafe, Connection, Error, PgConnection, Row};
 use super::{
     completion, receipts,
     sqlstate::{INVALID_SCHEMA_NAME, UNDEFINED_FUNCTION, has_code},
-    statements::{TAG, quoted, receipts_of},
+    statements::{TAG, quoted},
 };
 use crate::store::sql::is_forbidden;
 
-/// The SQLSTATE that a function raises if the run has lost its record.
+mod roles;
+
+use roles::{keep_role_body, receipt_with_role_body};
+
+/// The SQLSTATE that a function raises if the request no longer owns its record, for example because a retry has taken
+/// it over.
 pub(super) const RUN_LOST: &str = "TI001";
 
 /// The SQLSTATE that a function raises if the handler has ended its transaction.
@@ -27,16 +43,16 @@ pub(super) const TRANSACTION_ENDED: &str = "TI002";
 /// The SQLSTATE that a function raises if the handler has switched roles, and the store has not switched back.
 pub(super) const UNEXPECTED_ROLE: &str = "TI003";
 
-/// The last branch of an `if` in a function. It makes sure that the commit is on disk before it is acknowledged, as
-/// [`DURABLE`](super::statements::DURABLE) does in a statement.
+/// The last branch of an `if` in a function. It turns `synchronous_commit` on for this transaction, so that a server
+/// crash cannot erase a commit that was already acknowledged.
 pub(super) const WAIT_FOR_DISK: &str = "elsif current_setting('synchronous_commit') = 'off' then
         set local synchronous_commit = on;";
 
-/// The settings that keep a function from scanning a table, also when the server checks a receipt's foreign key.
-/// [`BY_INDEX`](super::statements::BY_INDEX) explains why the planner would choose a scan.
+/// The settings that make a function use indexes, also when the server checks a receipt's foreign key. On a table that
+/// is still small, the planner would choose a sequential scan, and keep that plan while the table grows.
 ///
-/// JIT compilation is off, because a trigger's unavoidable scan now looks so expensive that the server would compile it
-/// for each call.
+/// `enable_seqscan = off` makes any remaining scan, such as one in a trigger, look very expensive. The server would
+/// then JIT-compile it for each call, so JIT is off too.
 const NO_SCANS: &str = "set enable_seqscan = off set jit = off";
 
 /// A server-side function. Each records table has its own, which are named after the table.
@@ -46,12 +62,11 @@ pub(super) enum Function {
     Complete,
     /// Inserts a receipt. Its body and its arguments are in [`receipts`].
     Receipt,
-    /// Saves the session's user and role before the closure of `Attempt::commit` runs, as the plain statement
-    /// `SAVE_FIRST_ROLE` does. It fails unless every role may call [`ReceiptWithRole`](Self::ReceiptWithRole).
+    /// Saves the session's user and role before the closure of `Attempt::commit` runs, because the closure may switch
+    /// to a role that cannot insert receipts. Its body is in [`roles`].
     KeepRole,
-    /// Passes its arguments to [`Receipt`](Self::Receipt) under the role that [`KeepRole`](Self::KeepRole) has saved.
-    /// It is called under whichever role the closure has left the session with, and returns to that role. Without
-    /// this function, `switch_to_first_role` and `switch_to_last_role` make these switches.
+    /// Switches to the role that [`KeepRole`](Self::KeepRole) has saved, calls [`Receipt`](Self::Receipt), and switches
+    /// back. Its body is in [`roles`].
     ReceiptWithRole,
 }
 
@@ -77,10 +92,11 @@ impl UsableFunctions {
         );
         let row = sqlx::raw_sql(AssertSqlSafe(query)).fetch_one(connection).await?;
 
-        let complete = Function::Complete.is_own_body(table, row.try_get(0)?);
-        let receipt = Function::Receipt.is_own_body(table, row.try_get(1)?);
-        let keep_role = Function::KeepRole.is_own_body(table, row.try_get(2)?);
-        let receipt_with_role = Function::ReceiptWithRole.is_own_body(table, row.try_get(3)?);
+        // The columns are in the order of the arguments of `format!` above.
+        let complete = Function::Complete.is_expected_source(table, row.try_get(0)?);
+        let receipt = Function::Receipt.is_expected_source(table, row.try_get(1)?);
+        let keep_role = Function::KeepRole.is_expected_source(table, row.try_get(2)?);
+        let receipt_with_role = Function::ReceiptWithRole.is_expected_source(table, row.try_get(3)?);
         let is_public: bool = row.try_get(4)?;
         Ok(Self { complete, receipt, roles: keep_role && receipt_with_role && is_public })
     }
@@ -147,7 +163,7 @@ impl Function {
 
         let row = sqlx::raw_sql(AssertSqlSafe(query)).fetch_one(connection).await?;
         Ok(Installation {
-            exists: self.is_own_body(table, row.try_get(0)?),
+            exists: self.is_expected_source(table, row.try_get(0)?),
             avoids_scans: row.try_get(1)?,
             owns_table: row.try_get(2)?,
         })
@@ -165,12 +181,14 @@ impl Function {
         )
     }
 
-    /// Returns whether the source on the server is this function's body. It differs after a schema was renamed.
-    fn is_own_body(self, table: &str, source: Option<&str>) -> bool {
+    /// Returns whether the source on the server is this function's body. The body names its table, so the two differ
+    /// after a schema was renamed, for example.
+    fn is_expected_source(self, table: &str, source: Option<&str>) -> bool {
         source.is_some_and(|source| source == self.body(table))
     }
 
-    /// Returns the function's quoted name, given the quoted name of its table.
+    /// Returns the function's quoted name, given the quoted name of its table. For example, `"shop"."keys"` gives
+    /// `"shop"."keys_complete_1"`.
     fn name(self, table: &str) -> String {
         // A changed body needs a new number, because instances of two versions may share the database.
         let suffix = match self {
@@ -227,70 +245,5 @@ fn is_public_condition(table: &str, oid: &str) -> String {
     format!(
         "(has_schema_privilege('public', {schema}, 'usage') and has_function_privilege('public', {oid}, 'execute')) \
          is true"
-    )
-}
-
-/// Returns the body of [`Function::KeepRole`].
-///
-/// The server logs a message that fails, and the message with the receipt contains the key and the result. So the
-/// privileges for that message are checked here, in a message that has no values.
-fn keep_role_body(table: &str) -> String {
-    let oid = format!("{}::regprocedure", quoted(&Function::ReceiptWithRole.signature(table)));
-    let is_public = is_public_condition(table, &oid);
-    format!(
-        "
-declare
-    ignored text := set_config('tower_idempotency.first_user', session_user, false)
-        || set_config('tower_idempotency.first_role', current_setting('role'), false);
-begin
-    if not ({is_public}) then
-        raise insufficient_privilege using message = 'tower-idempotency: a privilege was revoked, so this begins again';
-    end if;
-end"
-    )
-}
-
-/// Returns the body of [`Function::ReceiptWithRole`].
-///
-/// Most closures switch no role, so the body tests that first, and skips all other expressions. If the saved role may
-/// not insert receipts, the closure's role is used after all.
-fn receipt_with_role_body(table: &str) -> String {
-    let add_receipt = format!("perform {}($1, $2, $3, $4, $5)", Function::Receipt.name(table));
-    let receipts = quoted(&receipts_of(table));
-    let first_user = "current_setting('tower_idempotency.first_user', true)";
-    let first_role = "current_setting('tower_idempotency.first_role', true)";
-    let switch_to_first = switch_to(first_user, first_role);
-    let switch_to_last = switch_to("last_user", "last_role");
-    format!(
-        "
-declare
-    last_user text;
-    last_role text;
-    ignored text;
-begin
-    if session_user = {first_user} and current_setting('role') = {first_role} then
-        {add_receipt};
-        return;
-    end if;
-    last_user := session_user;
-    last_role := current_setting('role');
-    {switch_to_first}
-    if not has_any_column_privilege({receipts}, 'insert') then
-        {switch_to_last}
-    end if;
-    {add_receipt};
-    {switch_to_last}
-end"
-    )
-}
-
-/// Returns the PL/pgSQL that switches to a user and a role until the transaction ends.
-///
-/// The user comes first, because changing the user resets the role. After `reset all`, the saved values are empty, and
-/// nothing changes. The results are assigned to `ignored`, because an assignment costs less than `perform`.
-fn switch_to(user: &str, role: &str) -> String {
-    format!(
-        "if {user} not in ('', session_user) then ignored := set_config('session_authorization', {user}, true); end if;
-    if {role} not in ('', current_setting('role')) then ignored := set_config('role', {role}, true); end if;"
     )
 }

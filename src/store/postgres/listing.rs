@@ -1,8 +1,18 @@
-//! Reads pages of records for operators and for the [recovery scan](../../../ARCHITECTURE.md#glossary).
+//! The statements that read the store's table page by page.
 //!
-//! `sql::listing` decides where a page begins, and turns its rows into summaries. This module supplies the statements,
-//! which read either by the primary key or by the index on `purge_at`. Both return the columns that `rows::page` reads.
-//! The placeholders in braces are explained in [`statements`](super::statements).
+//! Operators list the *records*, the rows of idempotency keys, in key order. A background scan also looks for records
+//! that a crashed request has left unfinished. It can read a range of the indexed column `purge_at`, a [`Window`],
+//! instead of the whole table.
+//!
+//! `sql::listing` decides where a page begins, and reads the rows **by position**. So both statements have to select
+//! the columns of `sql::listing::column`, in this order:
+//!
+//! ```text
+//! scope, key, attempt, status, response status, body length, age, lease left, time until expiry, token[, purge_at]
+//! ```
+//!
+//! In the SQL, `{since TIME}` is the number of microseconds since that time, so its negation is the time left.
+//! [`statements`](super::statements) explains all placeholders.
 
 use sqlx::postgres::PgRow;
 
@@ -20,6 +30,8 @@ use crate::store::{
 impl Listing for PostgresStore {
     type Row = PgRow;
 
+    /// A record is *marked* for the scan by a `purge_at` that is decades away. To save an index update, PostgreSQL
+    /// usually sets that mark only when a request first renews its ownership of the record.
     const MARKS: Marks = Marks::AtRenewal;
 
     async fn by_key(&self, filter: &Filter, after: Position, limit: i64) -> Result<Vec<PgRow>, StoreError> {
@@ -37,8 +49,8 @@ impl Listing for PostgresStore {
     }
 }
 
-/// Reads the records after a position by the primary key, so a page costs the same wherever it begins. The length of a
-/// response is known without reading the response.
+/// Reads the records after the scope `$1` and the key `$2`, up to the scope `$3`. It uses the primary key, so a page
+/// costs the same wherever it begins. `octet_length` does not have to read the response.
 ///
 /// `$5` is 1 for a listing of all scopes. An upper bound in `$3` cannot express that, because no text sorts last in
 /// every encoding.
@@ -61,11 +73,13 @@ fn list_parameters(filter: &Filter, after: Position, limit: i64) -> [Value<'stat
     ]
 }
 
-/// Reads the records of a [`Window`] by the index on `purge_at`, and adds `purge_at` as a further column. The statement
-/// uses `now()`, because `clock_timestamp()` cannot be an index condition.
+/// Reads the records of a [`Window`] by the index on `purge_at`. The statement uses `now()`, because
+/// `clock_timestamp()` cannot be an index condition.
 ///
-/// A window with an end is read for its unfinished records, so the server skips the others, which may be hours of
-/// traffic. It still returns every 25th record, which limits the rows that a page reads, and moves the cursor.
+/// If the window has an end (`$2`), the caller wants only unfinished records. They may be scattered among hours of
+/// completed ones, so the server leaves those out. But a page could then read the whole window before it is full. So
+/// every 25th record is returned anyway: a page of 100 rows reads at most 2,500, and its last row shows where the next
+/// page begins.
 pub(super) const LIST_BY_PURGE_AT: &str = r"
 select t.scope, t.idempotency_key, t.attempt, t.status, t.response_status, octet_length(t.response_body)::int8,
     {since t.created_at}, -({since t.lease_until}), -({since t.expires_at}), uuid_send(t.token),

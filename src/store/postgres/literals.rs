@@ -1,8 +1,17 @@
 //! Writes parameters into the text of a statement, as SQL literals.
 //!
-//! [`Protocol::Text`](super::protocol::Protocol::Text) and the calls of the [server-side functions](super::function)
-//! cannot bind parameters. Texts and bytes come from clients, so they are written in hexadecimal, and no value can end
-//! its literal early. Backslashes occur only in `E''` strings, which do not depend on `standard_conforming_strings`.
+//! The store cannot bind parameters behind a pooler that loses prepared statements, or when a write shares one message
+//! with its commit. The values come from clients, so this module is what prevents SQL injection. It writes all texts
+//! and bytes in hexadecimal, and so no value can end its literal early:
+//!
+//! | value | literal |
+//! | --- | --- |
+//! | the ASCII text `a'` | `E'\x61\x27'` |
+//! | the text `é` | `convert_from(E'\\xc3a9','UTF8')` |
+//! | the bytes 1 and 255 | `E'\\x01ff'` |
+//! | the integers 1 and 2, as an array | `'{1,2}'` |
+//!
+//! Backslashes occur only in `E''` strings, which do not depend on the setting `standard_conforming_strings`.
 
 use super::{
     protocol::Value,
@@ -13,12 +22,14 @@ use crate::fingerprint::hex;
 /// The length of a parameter in a statement's text. No statement has more than nine parameters.
 const PARAMETER_LEN: usize = "$1".len();
 
-/// Returns the text of a statement without its tags, and with a literal in place of each parameter.
+/// Returns the text of a statement with a literal in place of each parameter. The SQL comments at its start, the tags,
+/// are left out, because the caller puts them at the start of the whole message.
 pub(super) fn inline(statement: &Statement, values: &[Value<'_>]) -> String {
     let mut inlined = String::with_capacity(statement.text.len());
     let mut copied_to = statement.tags.len();
 
     for &offset in &statement.parameter_offsets {
+        // `offset` points at the `$`. The digit after it chooses the value: `$1` is `values[0]`.
         let digit = statement.text.as_bytes()[offset + 1];
         let value = &values[usize::from(digit - b'1')];
         let literal = match statement.shape {

@@ -1,9 +1,11 @@
-//! Reads [records](../../../ARCHITECTURE.md#glossary) without changing them.
+//! Reads *records*, the rows of idempotency keys, without changing them.
 //!
-//! `ServerStore` collects concurrent lookups, so that they share one statement. A large reply could time out and fail
-//! all of them. So the statement omits each response above a size limit, and `ServerStore` reads that response later.
-//! The placeholders in braces are explained in [`statements`](super::statements), and the planner hints in
-//! [`batches`](super::batches).
+//! Concurrent lookups share one statement, a [batch](super::batches), whose parameters have one array element for each
+//! lookup. If one record had a huge response, the reply could time out and fail all of them. So the statement omits
+//! each response above a size limit and reports its size instead. The caller reads that record again later.
+//!
+//! In the SQL, `{record}` lists the columns of the record `t` (see [`statements`](super::statements)). `{by_index}`,
+//! `limit`, `offset 0` and `m.ord + 0 = m.ord` only steer the planner.
 
 use super::{
     batches::{batch_settings, rows_by_call},
@@ -13,7 +15,8 @@ use super::{
 };
 use crate::store::{RecordId, StoreError, sql::server::Lookup};
 
-/// Reads each record of a batch that exists, without a response that exceeds `$4` bytes.
+/// Reads each record of a batch that exists, without a response that exceeds `$4` bytes. The subquery `t` has to select
+/// every column that `{record}` uses.
 pub(super) const LOOKUP: &str = r"
 select m.ord, t.omitted_bytes, {record}
 from (

@@ -1,10 +1,17 @@
-//! Detects a connection pooler that shares server sessions without tracking prepared statements.
+//! Detects a connection pooler that would lose the store's prepared statements.
 //!
-//! Behind such a pooler, a prepared statement may be missing when it is executed. `PostgresStore::connect` then sends
-//! statements as text, and `PostgresStore::check` fails with [`ADVICE`].
+//! sqlx prepares a statement once for each connection, and later runs it by name. A pooler such as PgBouncer in
+//! transaction mode may send that later call to another server session. There the name is unknown, or belongs to
+//! another client's statement. `PostgresStore::connect` then sends statements as text, and `PostgresStore::check` fails
+//! with [`ADVICE`].
 //!
-//! The probe compares the process IDs of the sessions that it reaches. Running a prepared statement to see whether it
-//! fails would be unsafe, because the statement's name might belong to another client's statement.
+//! Simply trying a prepared statement could run that other client's statement. So the probe asks these questions
+//! instead:
+//!
+//! 1. Is there no pooler? Then all is well.
+//! 2. Does the pooler *track* prepared statements, and prepare them again in each session? Then all is well too.
+//! 3. Does the pooler share sessions among its clients? Each session has its own process ID, so the probe watches
+//!    whether one connection sees two IDs, or two connections see the same one. If so, statements get lost.
 
 use std::time::Duration;
 
@@ -57,7 +64,7 @@ impl Table {
         let to_store_error = |error| self.to_store_error(error);
         let mut session = self.connections.acquire().await.map_err(to_store_error)?;
 
-        let result_or_timeout = timeout(MAINTENANCE_TIMEOUT, is_direct_or_tracked(session.start()?)).await;
+        let result_or_timeout = timeout(MAINTENANCE_TIMEOUT, keeps_prepared_statements(session.start()?)).await;
         let keeps_statements = session.finish(result_or_timeout)?.map_err(to_store_error)?;
         if keeps_statements {
             return Ok(false);
@@ -69,7 +76,7 @@ impl Table {
 
     /// Returns whether one client gets two server sessions, or two clients get the same one.
     async fn shares_sessions(&self, session: Session) -> Result<bool, StoreError> {
-        let mut first = self.identify(session).await?;
+        let mut first = self.start_client(session).await?;
 
         // A round-robin pooler gives a client a different session each time, unless it has only one session.
         for _ in 0..2 {
@@ -78,6 +85,8 @@ impl Table {
             }
         }
 
+        // A pooler in session mode makes a second client wait if it has no session left, so a timeout counts as "not
+        // shared".
         let Ok(opened) = timeout(SECOND_CONNECTION_TIMEOUT, self.open_client()).await else {
             return Ok(false);
         };
@@ -90,15 +99,15 @@ impl Table {
 
     /// Lets two clients send queries in random order, and returns whether one of them reaches another session.
     ///
-    /// A pooler that shares sessions chooses one regardless of which client asks. Its choices could match a fixed order
-    /// of clients, for example while it resets a session.
+    /// A fixed order such as A, B, A, B could match the pooler's own rhythm, for example if it resets one session while
+    /// the other is in use. Each client would then always get the same session, although the sessions are shared.
     async fn switches_in_random_order(&self, first: &mut Client, second: &mut Client) -> Result<bool, StoreError> {
         // The first field of a random UUID has no fixed bits.
         let random_bits = random_uuid().as_fields().0;
         let mut fastest_round_trip = Duration::MAX;
 
         for sent in 0..MAX_RANDOM_QUERIES {
-            // Only the fastest round trip counts, so that one pause does not cut the probe short.
+            // The time so far is estimated from the fastest round trip, so that one pause does not cut the probe short.
             if sent >= MIN_RANDOM_QUERIES && fastest_round_trip * sent > PROBE_TIME {
                 break;
             }
@@ -116,11 +125,11 @@ impl Table {
 
     async fn open_client(&self) -> Result<Client, StoreError> {
         let session = self.connections.acquire().await.map_err(|error| self.to_store_error(error))?;
-        self.identify(session).await
+        self.start_client(session).await
     }
 
     /// Sends a connection's first query, and remembers which server session it has reached.
-    async fn identify(&self, mut session: Session) -> Result<Client, StoreError> {
+    async fn start_client(&self, mut session: Session) -> Result<Client, StoreError> {
         let pid = self.backend_pid(&mut session).await?;
         Ok(Client { session, pid })
     }
@@ -140,7 +149,7 @@ impl Table {
 }
 
 /// Returns whether the connection has no pooler, or one that tracks prepared statements.
-async fn is_direct_or_tracked(connection: &mut PgConnection) -> Result<bool, Error> {
+async fn keeps_prepared_statements(connection: &mut PgConnection) -> Result<bool, Error> {
     let is_direct = sqlx::raw_sql(IS_DIRECT).fetch_optional(&mut *connection).await?.is_some();
     if is_direct {
         return Ok(true);

@@ -1,8 +1,11 @@
 //! Sends one statement with its parameters, either prepared or as text.
 //!
-//! The function beside each statement lists the parameters as [`Value`]s, which do not depend on the [`Protocol`].
-//! [`execute`] then binds the values, or writes them into the text as [`literals`]. Timeouts and retries are left to
-//! the callers, mainly [`session`](super::session).
+//! Prepared statements are fastest, but some connection poolers lose them. So the store has three [`Protocol`]s. The
+//! rest of the store does not care which one is in use: it lists the parameters as [`Value`]s, and [`execute`] either
+//! binds them or writes them into the text as [`literals`]. Timeouts and retries are left to the callers.
+//!
+//! The constructors of [`Value`] cover the columns of the store's table. A row, or *record*, is identified by a *scope*
+//! (the user or tenant) and an idempotency *key*. Its *token* is the UUID of the request that owns it.
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
@@ -50,8 +53,9 @@ impl Protocol {
 
 /// A parameter of a statement.
 ///
-/// For a [batch](Shape::Batch), a parameter is sent as an array, usually with one element for each call. For a
-/// [single](Shape::Single) call, it has one element, which is sent by itself.
+/// A [batch](Shape::Batch) statement serves several requests at once, and gets each parameter as an array, usually with
+/// one element for each request. For a [single](Shape::Single) request, the vector has one element, which is sent by
+/// itself.
 #[derive(Debug)]
 pub(super) enum Value<'a> {
     Texts(Vec<Cow<'a, str>>),
@@ -134,8 +138,9 @@ pub(super) async fn execute(
     let mut transaction = connection.begin().await?;
     let rows = query.fetch_all(&mut *transaction).await?;
 
-    // The commit needs the statement's tags, because it is what waits for a standby and may have to be terminated. It
-    // chains an empty transaction, which sqlx then ends in place of the one that it has begun.
+    // The store terminates its timed-out statements, and finds them by their tags, the SQL comments at their start. The
+    // commit is what may hang, waiting for a standby, so it needs the tags too, and sqlx's own `commit` has none.
+    // `and chain` opens an empty transaction, so the rollback below undoes nothing and only keeps sqlx in step.
     let commit = format!("{} commit and chain", statement.tags);
     sqlx::raw_sql(AssertSqlSafe(commit)).execute(&mut *transaction).await?;
     transaction.rollback().await?;

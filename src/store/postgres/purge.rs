@@ -1,7 +1,11 @@
-//! Removes one batch of expired [records](../../../ARCHITECTURE.md#glossary).
+//! Deletes one batch of expired *records*, the rows of idempotency keys.
+//!
+//! A record expires at `expires_at`. That column changes often, so it has no index. The purge searches by the indexed
+//! `purge_at` instead, which is never later, and then checks `expires_at`.
 //!
 //! `ServerStore::purge` calls [`remove_expired`] until it has removed enough records, and halves the size of the batch
-//! after a timeout. The table's `purge_cursor` remembers where the last batch has ended.
+//! after a timeout. The *cursor* is the `purge_at` at which the last batch has ended, and the next one begins. It only
+//! saves work, and publishes no other data, so it is `Relaxed`.
 
 use std::sync::atomic::Ordering;
 
@@ -21,6 +25,8 @@ pub(super) const FROM_START: i64 = 0;
 pub(super) async fn remove_expired(table: &Table, limit: usize) -> Result<Option<usize>, StoreError> {
     let purge_time = table.dialect.purge_time;
     let begin = format!("{BEGIN_PURGE}; set local statement_timeout = {}", purge_time.as_millis());
+    // The server cancels the statement after `purge_time`. The client waits longer, so that it gets that error and can
+    // keep the connection.
     let time_limit = purge_time.saturating_add(table.statement_time);
     let values = purge_parameters(limit, table.purge_cursor.load(Ordering::Relaxed));
 
@@ -37,7 +43,8 @@ pub(super) async fn remove_expired(table: &Table, limit: usize) -> Result<Option
     let removed = usize::try_from(removed).unwrap_or(0);
     let last_purge_at = row.number(LAST_PURGE_AT_COLUMN)?.unwrap_or(FROM_START);
 
-    // The purge skips rows that others have locked, so after the last record it starts again from the beginning.
+    // A batch that is not full has reached the end. The next purge then starts from the beginning, because this one may
+    // have skipped rows that were locked.
     let may_have_more = removed == limit;
     let cursor = if may_have_more { last_purge_at } else { FROM_START };
     table.purge_cursor.store(cursor, Ordering::Relaxed);
@@ -49,14 +56,14 @@ pub(super) async fn remove_expired(table: &Table, limit: usize) -> Result<Option
 const BEGIN_PURGE: &str =
     "begin; set local enable_hashjoin = off; set local enable_mergejoin = off; set local enable_seqscan = off";
 
-/// Removes expired records by the index on `purge_at`, and skips those that others are removing.
+/// Removes up to `$1` expired records from the cursor `$2` on, and skips those that others have locked.
 ///
-/// The statement uses `now()`, because `clock_timestamp()` cannot be an index condition. A locked row keeps its `ctid`,
-/// so it is deleted by its `ctid` without another primary key lookup. Its scope and key let the server choose the
-/// partition.
+/// The statement uses `now()`, because `clock_timestamp()` cannot be an index condition. A row's `ctid` is its physical
+/// address, which cannot change while `due` has it locked. So the row is deleted without another lookup in the primary
+/// key. Its scope and key let the server choose the partition.
 ///
-/// Each batch begins where the last one ended. While another session has an old snapshot open, the index keeps the
-/// entries of removed records, and each batch would otherwise read all of them again.
+/// The cursor matters while another session has an old snapshot open. The index then keeps the entries of removed
+/// records, and each batch would otherwise read all of them again.
 pub(super) const PURGE: &str = r"
 with due as materialized (
     select scope, idempotency_key, ctid from {table}

@@ -1,41 +1,41 @@
-//! Builds the SQL that inserts a [receipt](../../../ARCHITECTURE.md#glossary), and reads receipts.
+//! Builds the SQL that inserts a *receipt*, a row that proves that one of the application's transactions has committed.
 //!
-//! The insert runs in the application's own transaction, so [`commit`](super::commit) or the application sends it.
+//! Say a handler inserts an order, and the process dies. The receipt was inserted in the same transaction, so the retry
+//! finds it, takes the saved result from it, and does not insert the order again. The SQL exists in two forms that have
+//! to stay alike: a plain statement, and the [body](function_body) of a faster server-side function.
+//! [`commit`](super::commit) or the application sends it, and [`receipt_reads`](super::receipt_reads) reads the rows.
 //!
-//! A foreign key that includes the fencing token rejects the receipts of a superseded run. Its check locks the record
-//! `for key share` until the commit. A takeover changes the referenced key, so it waits for that lock, and a
-//! transaction whose snapshot still shows the old token fails. A renewal changes no key, so it neither waits for nor
-//! conflicts with a transaction at any isolation level.
+//! # Only the owner can insert a receipt
+//!
+//! Each idempotency key has a row, its *record*, with the *token* of the request that owns it. If that request is too
+//! slow, a retry *takes over*, and writes its own token. The slow request must not commit after that. So a receipt has
+//! a foreign key to the record that includes the token, whose check locks the record `for key share` until the commit:
+//!
+//! * If the receipt comes first, the takeover waits for that lock, and then finds the receipt.
+//! * If the takeover comes first, the insert fails, even if its snapshot still shows the old token.
+//! * An owner that only extends its time changes no key column, so that neither waits nor conflicts.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::json;
-use sqlx::postgres::PgRow;
 
 use super::{
-    batches::batch_settings,
     dialect::Table,
     function::{Function, RUN_LOST, WAIT_FOR_DISK},
     literals::bytes_literal,
-    protocol::{Protocol, Value, read_flag},
-    session::NO_LOCK_TIMEOUT,
+    protocol::Protocol,
     statements::{BY_INDEX, DURABLE, TAG, receipts_of},
 };
 use crate::{
     fingerprint::hex,
     response::StoredResponse,
-    store::{
-        ReceiptStatement, RecordId, StoreError, Token,
-        sql::{
-            connections::Purpose,
-            receipts::{ReceiptTable, Wanted, unreadable},
-            rows::stored_id,
-        },
-    },
+    store::{ReceiptStatement, RecordId, Token, sql::rows::stored_id},
 };
 
-/// Marks a receipt's statement that must not be prepared under a name, because a pooler would lose it. The mark is in
-/// the text, so that it survives a wrapper of the store that builds a new statement from that text.
+/// Marks a receipt's statement that must not be prepared under a name, because a pooler would lose it.
+///
+/// An application may wrap the store in its own `Store`, and build a new statement from this one's text. That would
+/// lose a field, so the mark is in the text.
 const UNNAMED: &str = " /* unnamed */";
 
 /// A condition that is true in a session that acts as a replica, and therefore checks no foreign keys.
@@ -45,7 +45,7 @@ const IS_REPLICA: &str = "(current_setting('session_replication_role') = 'replic
 pub(super) const NO_FOREIGN_KEYS: &str =
     "receipts need foreign keys, which session_replication_role = replica turns off";
 
-/// The error for a receipt whose record no longer has the run's fencing token.
+/// The error for a receipt whose record is gone, or no longer has the request's token.
 const NOT_OWNER: &str = "the run has lost its key, or its store is in another database";
 
 impl Table {
@@ -55,6 +55,9 @@ impl Table {
     }
 
     /// Returns the statement that inserts a receipt, and says which server-side functions can replace that statement.
+    ///
+    /// `name_hash` identifies the transaction among those of the request, in hexadecimal. `receipt` is the result to
+    /// save.
     pub(super) fn receipt_statement(
         &self,
         id: &RecordId,
@@ -69,6 +72,7 @@ impl Table {
             statement.table = Some(records);
             statement.has_role_functions = resolved.has_role_functions.load(Relaxed);
             if resolved.has_receipt_function.load(Relaxed) {
+                // `as_call` compares the text with this copy, to see whether anyone has changed it.
                 statement.replaceable = Some(statement.sql.clone());
             }
         }
@@ -122,10 +126,13 @@ fn insert_parameter(id: &RecordId, token: Token, name_hash: &str, receipt: &Stor
     elements.to_string()
 }
 
-/// Returns the body of [`Function::Receipt`], which is the function form of the statement that inserts a receipt.
+/// Returns the body of [`Function::Receipt`]. [`ReceiptStatement::as_call`] lists its arguments.
 ///
 /// The scope and the key are passed as bytes, so that they do not depend on the client's encoding. The function needs
 /// no idle timeout, because the commit is in the same message.
+///
+/// The store uses an installed function only if its source equals this text. So any edit, also of the constants that it
+/// inserts, needs a new number in the function's name.
 pub(super) fn function_body(table: &str) -> String {
     let receipts = receipts_of(table);
     format!(
@@ -159,6 +166,7 @@ impl ReceiptStatement {
         }
 
         let table = self.table.as_deref()?;
+        // This takes apart the array of `insert_parameter`, so the two have to list the values in the same order.
         let [scope, key, token, name_hash, receipt]: [&str; 5] = serde_json::from_str(&self.parameter).ok()?;
         let arguments = [
             bytes_literal(scope),     // $1
@@ -173,126 +181,6 @@ impl ReceiptStatement {
     /// Returns whether the statement must be prepared without a name.
     pub(super) fn is_unnamed(&self) -> bool {
         self.sql.contains(UNNAMED)
-    }
-}
-
-impl ReceiptTable for Arc<Table> {
-    type Row = PgRow;
-
-    async fn find_receipts(&self) -> Result<bool, StoreError> {
-        let Some(access) = self.describe_receipts().await? else {
-            self.check_no_unlinked_receipts().await?;
-            return Ok(false);
-        };
-        if !access.is_readable {
-            return Err(unreadable(&self.receipts_name()));
-        }
-
-        self.resolve().await?.is_serializable.store(access.is_serializable, Relaxed);
-        Ok(true)
-    }
-
-    async fn read_receipts(&self, wanted: &[Wanted]) -> Result<Vec<PgRow>, StoreError> {
-        let values = read_receipts_parameters(wanted);
-        let is_serializable = self.resolve().await?.is_serializable.load(Relaxed);
-        if !is_serializable {
-            let mut session = self.acquire_untested(Purpose::General).await?;
-            return self.fetch(&mut session, &self.statements().read_receipts, &values).await;
-        }
-
-        // A serializable read would abort slow transactions that add a receipt to the same page of the index.
-        let begin = "begin isolation level read committed".to_owned();
-        let session = self.acquire().await?;
-        let statement = &self.statements().read_receipts;
-        let result = self.fetch_in_transaction(session, begin, self.statement_time, statement, &values).await?;
-        result.map_err(|error| self.to_store_error(error))
-    }
-}
-
-/// Reads the receipts of a [batch](super::batches) of records that have no response yet. Its columns are those that
-/// [`ReceiptTable::read_receipts`] describes.
-pub(super) const READ_RECEIPTS: &str = r"
-select m.ord, uuid_send(t.token), r.receipt
-from (
-    select * from unnest($1::text[], $2::text[], $3::bytea[], $4::bytea[]) with ordinality as m(scope, key, low, high, ord)
-    where m.ord + 0 = m.ord
-    limit ($5::int8[])[1]
-) m
-cross join lateral (
-    select t.token, t.created_at from {table} t
-    where t.scope = m.scope and t.idempotency_key = m.key and t.status = 'STARTED' and t.expires_at > clock_timestamp()
-        and {by_index}
-    offset 0
-) t
-left join lateral (
-    select r.receipt from {receipts} r
-    where r.scope = m.scope and r.idempotency_key = m.key and r.created_at = t.created_at
-        and r.name_hash between m.low and m.high
-    offset 0
-) r on true";
-
-fn read_receipts_parameters(batch: &[Wanted]) -> [Value<'_>; 5] {
-    let first_name_hashes = batch.iter().map(|wanted| wanted.name_hashes.first.as_slice()).collect();
-    let last_name_hashes = batch.iter().map(|wanted| wanted.name_hashes.last.as_slice()).collect();
-    [
-        Value::scopes(batch.iter().map(|wanted| &wanted.id)), // $1
-        Value::keys(batch.iter().map(|wanted| &wanted.id)),   // $2
-        Value::Blobs(first_name_hashes),                      // $3
-        Value::Blobs(last_name_hashes),                       // $4
-        batch_settings(NO_LOCK_TIMEOUT),                      // $5
-    ]
-}
-
-/// How the store's sessions can use the receipts table.
-pub(super) struct ReceiptsAccess {
-    /// Whether the store's role can read the receipts.
-    is_readable: bool,
-    /// Whether the sessions' transactions are serializable by default.
-    is_serializable: bool,
-    /// Whether the sessions act as replicas, which check no foreign keys.
-    pub(super) is_replica: bool,
-}
-
-/// Finds the receipts table by its foreign key, because without that key a superseded run could insert receipts.
-///
-/// Row-level security without a policy for the role would hide all receipts, so it counts as a missing privilege.
-pub(super) const DESCRIBE_RECEIPTS: &str = r"
-select (has_table_privilege(conrelid, 'select') and (not row_security_active(conrelid) or exists (
-        select from pg_policy, unnest(polroles) as grantee
-        where polrelid = conrelid and polpermissive and polcmd in ('r', '*')
-            and case when grantee = 0 then true else pg_has_role(grantee, 'usage') end
-    )))::int4,
-    (current_setting('default_transaction_isolation') = 'serializable')::int4,
-    (current_setting('session_replication_role') = 'replica')::int4
-from pg_constraint
-where conrelid = to_regclass($1::text) and confrelid = to_regclass($2::text) and cardinality(conkey) = 3";
-
-// The columns of `DESCRIBE_RECEIPTS`.
-const IS_READABLE_COLUMN: usize = 0;
-const IS_SERIALIZABLE_COLUMN: usize = 1;
-const IS_REPLICA_COLUMN: usize = 2;
-
-impl Table {
-    /// Returns how the receipts table can be used, or `None` if no such table has a foreign key to the records.
-    pub(super) async fn describe_receipts(&self) -> Result<Option<ReceiptsAccess>, StoreError> {
-        let mut session = self.acquire().await?;
-        let values = [
-            Value::text(self.receipts_name()), // $1
-            Value::text(self.name()),          // $2
-        ];
-
-        // The statement is sent as text, so that a migration works behind any pooler, and `check` can say how to
-        // configure the pooler.
-        let mut text_table = self.clone();
-        text_table.dialect.protocol = Protocol::Text;
-        let rows = text_table.fetch(&mut session, &self.statements().describe_receipts, &values).await?;
-
-        let Some(row) = rows.last() else { return Ok(None) };
-        Ok(Some(ReceiptsAccess {
-            is_readable: read_flag(row, IS_READABLE_COLUMN)?,
-            is_serializable: read_flag(row, IS_SERIALIZABLE_COLUMN)?,
-            is_replica: read_flag(row, IS_REPLICA_COLUMN)?,
-        }))
     }
 }
 

@@ -1,8 +1,15 @@
-//! Adds missing indexes and constraints to the tables, without blocking writes.
+//! Adds missing indexes and constraints to the store's tables, while the application keeps writing.
 //!
-//! A table can lose them when it is copied, swapped or restored. Each migration ends with `Table::repair`, which asks
-//! [`inspection`] for the most urgent change, makes that change, and asks again. So it takes no lock if nothing is
-//! missing, and it resumes an interrupted migration. The receipts table is created in the same way.
+//! A table can lose them when it is copied, swapped or restored. Without its unique index, for example, two requests
+//! with the same idempotency key could both run. So each migration ends with `Table::repair`, which works in a loop:
+//!
+//! 1. Ask [`inspection`] for the most urgent [`Change`].
+//! 2. Make that change. If a lock is in the way, pause instead of making other writes queue up.
+//! 3. Ask again, until nothing is missing.
+//!
+//! No progress is saved, so an interrupted migration simply continues next time. A change is required if it has a
+//! `flaw`, and otherwise only improves performance. The optional *receipts* table, which records the application's
+//! committed transactions, is created by the same loop.
 
 use std::time::Duration;
 
@@ -65,6 +72,10 @@ impl Table {
     async fn lock_for_repair(&self) -> Result<Option<Session>, StoreError> {
         let records = quoted(&self.name());
         let receipts = quoted(&self.receipts_name());
+
+        // This selects a row only if it gets the lock, and no index is being built on either table. `#` is XOR, which
+        // gives each table its own lock. The transaction stays open and idle for the whole repair, so its idle timeout
+        // is off.
         let try_lock = format!(
             "begin isolation level read committed; set local idle_in_transaction_session_timeout = 0; \
              select from (select to_regclass({records})::oid) t (id) \
@@ -73,7 +84,8 @@ impl Table {
                  where p.datname = current_database() and l.relation in (id, to_regclass({receipts})))"
         );
 
-        // The lock is polled, because a concurrent index build would wait for any statement that is blocked on it.
+        // Waiting for the lock on the server could deadlock: the holder's `create index concurrently` would wait for
+        // the blocked statement. So the lock is polled.
         loop {
             let mut session = self.acquire().await?;
             let result = self.fetch_raw(&mut session, &try_lock).await;
@@ -82,7 +94,8 @@ impl Table {
 
             let has_lock = !result?.is_empty();
             if has_lock {
-                // An inspection shows whether the store has a second connection for the changes.
+                // This connection now holds the lock, so the changes need a second one. The inspection runs only to
+                // test whether the store can get one.
                 let inspected = timeout(SECOND_CONNECTION_TIMEOUT, self.next_change(MissingReceipts::Ignore)).await;
                 if matches!(inspected, Ok(Ok(_))) {
                     return Ok(Some(session));
@@ -103,10 +116,11 @@ impl Table {
     async fn make_changes(&self, missing_receipts: MissingReceipts) -> Result<(), StoreError> {
         let name = self.name();
         let mut changes_made = 0;
-        let mut first_try = Instant::now();
+        // When the current change was first tried, which limits how long it is retried.
+        let mut first_try_at = Instant::now();
 
         while let Some(change) = self.next_change(missing_receipts).await? {
-            let last_try = Instant::now();
+            let last_try_at = Instant::now();
             let result = if changes_made < MAX_CHANGES {
                 self.make_change(&change).await
             } else {
@@ -114,15 +128,15 @@ impl Table {
             };
             let Err(error) = result else {
                 changes_made += 1;
-                first_try = Instant::now();
+                first_try_at = Instant::now();
                 continue;
             };
 
             let is_blocked = matches!(error.retry(), Retry::RowLocked | Retry::Conflict);
             let is_required = change.flaw.is_some();
-            let is_worth_waiting = is_required || first_try.elapsed() < OPTIONAL_TIMEOUT;
+            let is_worth_waiting = is_required || first_try_at.elapsed() < OPTIONAL_TIMEOUT;
             if is_blocked && is_worth_waiting {
-                pause(&name, first_try, last_try).await?;
+                pause(&name, first_try_at, last_try_at).await?;
                 continue;
             }
 
@@ -146,8 +160,9 @@ impl Table {
 
     /// Makes a change that blocks writes for a moment. Fails if its lock is not free almost at once.
     async fn change_under_lock(&self, session: &mut Session, sql: &str) -> Result<(), StoreError> {
-        // One message is one transaction. The first lock blocks no writes, and autovacuum yields to it. Writes queue
-        // behind the request for the change's own lock, so that request must time out quickly.
+        // While the change waits for its lock, all writes queue behind it, so it may wait for only 50 ms. That is too
+        // short for a running autovacuum to yield. So a weaker lock comes first, which blocks no writes and can wait
+        // longer. The statements are sent together, so they form one transaction.
         let name = self.name();
         let message = format!(
             "set local lock_timeout = '2s'; lock table {name} in share update exclusive mode; \

@@ -1,11 +1,17 @@
-//! Recognizes and confirms the writes that an earlier try of the same call has already applied.
+//! Recognizes a write that has already succeeded, although its reply was lost.
 //!
-//! A call is resent if its connection breaks, although the server may have committed the first try. A claim then finds
-//! its own [fencing token](../../../ARCHITECTURE.md#glossary) in the record, and a completion finds the record
-//! completed. Both count as a success, but only once the first write is durable. If its session ended while it waited
-//! for a synchronous standby, that write is visible on the primary alone, and a failover would lose it.
+//! Say a request stores its response, the server commits, and the connection breaks before the reply arrives. The store
+//! sends the write again, and this second try seems to fail. There are two such cases. Each request has a unique
+//! *token*, which it writes into the *record*, the row of its idempotency key:
 //!
-//! [`adapter`](super::adapter) calls [`confirm`] after each batch.
+//! | write | the second try finds | the first try has succeeded if |
+//! | --- | --- | --- |
+//! | a *claim*, which inserts the record | an existing record | the record has this request's token |
+//! | a *completion*, which stores the response | nothing to update | it is completed, with this request's token |
+//!
+//! Seeing the first write is not enough to report success. If its session ended while it waited for a synchronous
+//! standby, that write exists on the primary alone, and a failover would lose it. So [`confirm`] writes the row once
+//! more, and waits for that commit. It runs after each batch of writes, or *calls*.
 
 use std::iter;
 
@@ -49,8 +55,9 @@ pub(super) async fn confirm(table: &Table, session: &mut Session, calls: &[Call]
     };
 
     for (outcome, row) in iter::zip(repeated_outcomes, rows) {
-        // The outcome of a claim stays as it is, because it already has the record. A completion without a row has
-        // really lost its record.
+        // `Written::Fenced` is the outcome of a completion, whose "lost" is corrected here. Without a row, the record
+        // is gone or has another token, so it really is lost. The outcome of a claim stays as it is, because the caller
+        // recognizes its own token in the record.
         let is_completion = matches!(outcome, Ok(Written::Fenced(_)));
         if is_completion && let Some(row) = row {
             *outcome = read_flag(&row, IS_COMPLETED_COLUMN).map(Written::fenced);
@@ -68,8 +75,10 @@ fn may_be_repeated(call: &Call, outcome: &WriteResult) -> bool {
     }
 }
 
-/// Rewrites each record of a batch that has its call's token, without changing it. The commit waits until the standby
-/// has this write, and so also the earlier write of the same record.
+/// Rewrites each record of a [batch](super::batches) that has its call's token, without changing it. The commit waits
+/// until the standby has this write, and so also the earlier write of the same record.
+///
+/// [`statements`](super::statements) explains the placeholders in braces.
 pub(super) const CONFIRM: &str = r"
 update {table} t set updated_at = t.updated_at
 from (

@@ -1,8 +1,16 @@
-//! Defines the store's tables, creates the records table, and looks it up.
+//! Defines the store's two tables, creates the first one, and looks it up.
 //!
-//! `PostgresStore::migrate` calls `Table::migrate` for the table and its functions, and then lets
-//! [`repair`](super::repair) add whatever else is missing. A store that has not migrated calls `Table::look_up`
-//! before its first statement. Both reject a table that has a newer format or belongs to another application.
+//! * The *records* table has one row for each idempotency key: which request owns the key, and later its response. The
+//!   comments in its SQL describe the columns.
+//! * The optional *receipts* table has one row for each transaction that a request has committed with
+//!   `Attempt::commit`, so that a retry does not repeat it. [`repair`](super::repair) creates it.
+//!
+//! Before its first statement, a store has to *resolve* the records table: find its schema, and build the statements
+//! for that name. Both `Table::migrate` and `Table::look_up` do that. They reject a table that has a newer format, or
+//! belongs to another application.
+//!
+//! The format's number is in the table's comment. If you change the columns, see `FORMAT` and `COLUMNS` in
+//! `sql::format`.
 
 use std::sync::Arc;
 
@@ -27,8 +35,9 @@ pub(super) const MIGRATION_LOCK: i64 = 0x746f_7765_7269_6465;
 
 /// The percentage of a page that inserts fill.
 ///
-/// The rest leaves room for responses, and a completion that finds room in its page needs no new index entries. With a
-/// lower fill factor, more completions would find room under load, but the table would be larger and no faster.
+/// A record grows when its response is stored. If the new row version fits into the same page, the update needs no new
+/// index entries. With a lower fill factor, more updates would find room under load, but the table would be larger and
+/// no faster.
 const FILL_FACTOR: u32 = 70;
 
 /// The records table as a migration has left it.
@@ -65,7 +74,7 @@ impl Table {
     ///
     /// The primary key compares bytes (collation "C"), regardless of the database's collation. There are no check
     /// constraints, because PostgreSQL prepares them again for each statement. A single constraint costs a tenth of the
-    /// time of a claim, and a fifth of the time of a completion.
+    /// time of inserting a record, and a fifth of the time of storing its response.
     fn create_records_sql(&self) -> String {
         let name = self.name();
         let table = &self.unqualified_name;
@@ -121,17 +130,19 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         )
     }
 
-    /// Creates the records table and these functions, and makes the store use them.
+    /// Creates the records table and these optional server-side functions, and makes the store use them.
     pub(super) async fn migrate(&self, functions: &[Function]) -> Result<(), StoreError> {
         let mut session = self.connections.acquire().await.map_err(|error| self.to_store_error(error))?;
         let migrated = self.create_under_lock(session.start()?, functions).await?;
         session.succeed();
 
+        // `resolved` was read before the functions were created.
         migrated.resolved.set_functions(&migrated.functions);
         if let Some(earlier) = self.dialect.resolved.get() {
             // Another call has looked the table up before, when it may have lacked the functions.
             earlier.set_functions(&migrated.functions);
         } else {
+            // This fails only if a concurrent call has just resolved the table, and its result works too.
             let _ = self.dialect.resolved.set(Arc::new(migrated.resolved));
         }
         Ok(())
@@ -153,11 +164,11 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         let lock = AssertSqlSafe(format!("select pg_advisory_xact_lock({MIGRATION_LOCK})"));
         sqlx::raw_sql(lock).execute(&mut *transaction).await.map_err(to_store_error)?;
 
-        let resolved = match self.find(&mut transaction).await? {
+        let resolved = match self.describe_table(&mut transaction).await? {
             Some(resolved) => resolved,
             None => {
                 self.create_schema_and_table(&mut transaction).await.map_err(to_store_error)?;
-                self.find(&mut transaction).await?.ok_or_else(|| self.missing_table_error(None))?
+                self.describe_table(&mut transaction).await?.ok_or_else(|| self.missing_table_error(None))?
             }
         };
 
@@ -189,7 +200,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
     /// Looks up the records table. Fails if the table is missing or has another format.
     pub(super) async fn look_up(&self) -> Result<Arc<Resolved>, StoreError> {
         let mut session = self.connections.acquire().await.map_err(|error| self.failed_to_acquire(error))?;
-        let Ok(found) = timeout(MAINTENANCE_TIMEOUT, self.find(session.start()?)).await else {
+        let Ok(found) = timeout(MAINTENANCE_TIMEOUT, self.describe_table(session.start()?)).await else {
             return Err(session.time_out());
         };
         session.succeed();
@@ -201,7 +212,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
     }
 
     /// Describes the records table, or returns `None` if it does not exist. Fails if the table has another format.
-    async fn find(&self, connection: &mut PgConnection) -> Result<Option<Resolved>, StoreError> {
+    async fn describe_table(&self, connection: &mut PgConnection) -> Result<Option<Resolved>, StoreError> {
         let to_store_error = |error| self.to_store_error(error);
         let name = self.name();
         let query = AssertSqlSafe(describe_table_query(&name));

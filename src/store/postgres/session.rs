@@ -1,24 +1,26 @@
 //! Sends the store's own statements on a connection, with timeouts and retries.
 //!
-//! The modules that have the SQL call the methods here, which leave the encoding to [`protocol`](super::protocol).
+//! | method | for | timeout |
+//! | --- | --- | --- |
+//! | `fetch` | the reads and writes of requests | the store's `statement_time` |
+//! | `fetch_in_transaction` | a statement that needs special settings | chosen by the caller |
+//! | `query_text` | a question to the catalog | [`MAINTENANCE_TIMEOUT`] |
+//! | `fetch_raw` | the SQL of a migration | none |
 //!
-//! If a statement times out, its connection is closed, but the server may go on running the statement. So the store
-//! remembers the timeout, and uses its next connection to terminate that statement.
+//! The writes of concurrent requests, the *calls*, share one statement, the *batch*. If that statement waits for one
+//! locked row, all of those requests wait, which is why the lock timeouts here are so short.
 
-use std::{
-    mem,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use sqlx::{AssertSqlSafe, Connection, Error, Postgres, Row, postgres::PgRow};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::{
     dialect::Table,
     protocol::{Protocol, Value, execute},
     sqlstate::{DEADLOCK_DETECTED, SERIALIZATION_FAILURE},
     statements::{Statement, TAG},
+    timed_out::Unanswered,
 };
 use crate::store::{
     StoreError,
@@ -57,6 +59,9 @@ impl Table {
     ) -> Result<Vec<PgRow>, StoreError> {
         let protocol = self.protocol_for(session);
         let connection = session.start()?;
+
+        // If this function returns early or is cancelled, the server may still be running the statement. The guard then
+        // records that on drop, so that the store terminates the statement later.
         let unanswered = Unanswered(&self.dialect.last_timeout);
 
         let with_retries = async {
@@ -127,7 +132,7 @@ impl Table {
         }
     }
 
-    /// Returns the store's protocol, or one without values in the text if the session's statements may be logged.
+    /// Returns how to send a statement. Keys and responses are kept out of its text if that text may be logged.
     fn protocol_for(&self, session: &Session) -> Protocol {
         if session.is_logged() { self.dialect.protocol.hiding_values() } else { self.dialect.protocol }
     }
@@ -147,62 +152,4 @@ impl Table {
 /// Returns whether a statement has done nothing because of a concurrent transaction, and may succeed next time.
 fn is_conflict(error: &Error) -> bool {
     matches!(sqlstate(error).as_deref(), Some(SERIALIZATION_FAILURE | DEADLOCK_DETECTED))
-}
-
-/// When the store last gave up waiting for a statement. The server may still be running that statement.
-#[derive(Default)]
-pub(super) struct LastTimeout(Mutex<Option<Instant>>);
-
-impl LastTimeout {
-    fn set_to_now(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-    }
-
-    /// Returns whether a statement has timed out within twice the statement time.
-    fn is_recent(&self, statement_time: Duration) -> bool {
-        let timed_out_at = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        timed_out_at.is_some_and(|at| at.elapsed() / 2 < statement_time)
-    }
-}
-
-/// A guard for a statement that the server has not responded to yet.
-///
-/// If the guard is dropped, after a timeout or because the call was cancelled, the statement counts as timed out.
-struct Unanswered<'a>(&'a LastTimeout);
-
-impl Unanswered<'_> {
-    /// Ends the guard without noting a timeout.
-    fn disarm(self) {
-        mem::forget(self);
-    }
-}
-
-impl Drop for Unanswered<'_> {
-    fn drop(&mut self) {
-        self.0.set_to_now();
-    }
-}
-
-/// Terminates the sessions that have been running one of this store's statements for longer than `$1`.
-///
-/// Those statements would otherwise run for as long as the table is locked or a synchronous standby is down, and
-/// eventually use up all of the server's connections.
-pub(super) const TERMINATE_TIMED_OUT: &str = r"
-select count(pg_terminate_backend(pid)) from pg_stat_activity
-where datname = current_database() and usename = session_user and pid <> pg_backend_pid() and state = 'active'
-    and query like '{store_tags}%' and query_start < clock_timestamp() - $1::int8 * interval '1 microsecond'";
-
-/// Sends [`TERMINATE_TIMED_OUT`] on a connection that was just acquired, if a statement has timed out recently.
-pub(super) async fn terminate_timed_out(table: &Table, session: &mut Session) -> Result<(), StoreError> {
-    if !table.dialect.last_timeout.is_recent(table.statement_time) {
-        return Ok(());
-    }
-
-    let values = [Value::duration(table.statement_time)];
-    let terminate = execute(session.start()?, table.dialect.protocol, &table.statements().terminate_timed_out, &values);
-    let result_or_timeout = timeout(table.statement_time, terminate).await;
-
-    // The server's error is ignored. Some roles may not terminate sessions, and the statement then just ends later.
-    let _ = session.finish(result_or_timeout)?;
-    Ok(())
 }

@@ -1,14 +1,23 @@
-//! Ends the transaction of `Attempt::commit` by inserting its [receipt](../../../../ARCHITECTURE.md#glossary).
+//! Ends the transaction of `Attempt::commit`: inserts the receipt, and commits.
 //!
-//! Each round trip holds one of the application's connections, so the cheapest possible form is used:
+//! The application's closure has written something, such as an order. The *receipt* is a row with the closure's result,
+//! which tells a retry that the order exists. These things are left to do, in this order:
 //!
-//! 1. One message calls a [server-side function](super::super::function) and commits.
-//! 2. Without that function, the message has the plain insert, which the server has to plan each time.
-//! 3. If the receipt is too long or must not be sent as text, it is bound as a parameter, which takes three messages.
+//! 1. Check that the closure's transaction is still open, and lift the [guard](super::guards) against early commits.
+//! 2. Switch to the session's *first* role, which it had before the closure ran (see [`roles`](super::roles)).
+//! 3. Insert the receipt.
+//! 4. Switch back to the *last* role, with which the closure has left the session.
+//! 5. Make the session writable again, and commit. It was set to be read-only in case the transaction ended early.
 //!
-//! The closure may switch roles. The session's *first* user and role are those before the closure runs, and its *last*
-//! ones are those afterwards. The receipt is inserted under the first role if possible, and the commit runs under the
-//! last one.
+//! Each round trip holds one of the application's connections. So the steps are joined into one *message*, which is a
+//! string of statements that the server runs up to the first error. The insert takes the cheapest form that is
+//! possible:
+//!
+//! | form | when | round trips |
+//! | --- | --- | --- |
+//! | a call of a [server-side function](super::super::function) | normally | 1 |
+//! | the plain insert with its value in the text, which is planned each time | without that function | 1 |
+//! | the plain insert with a bound parameter | the value is long, or must stay out of logs | 3 |
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -16,18 +25,19 @@ use sqlx::{AssertSqlSafe, Error, PgConnection, query, raw_sql};
 
 use super::{
     CommitTransaction,
-    guards::{ALLOW_COMMIT, RESTORE_SPARE, fail_if_ended},
+    guards::{ALLOW_COMMIT, RESTORE_SPARE_SAVEPOINT, fail_if_ended},
+    roles::{switch_to_first_role, switch_to_last_role},
 };
 use crate::store::{
     ReceiptStatement,
     postgres::{
         function::{Function, is_unusable},
-        statements::{join, quoted, receipts_of},
+        statements::{join, receipts_of},
     },
     sql::logging::muted,
 };
 
-/// The length of the placeholder in a receipt's statement.
+/// The length of the only placeholder in the plain insert.
 const PLACEHOLDER_LEN: usize = "$1".len();
 
 /// Sets a savepoint that preserves the closure's writes if the receipt function cannot be called, so that the plain
@@ -43,11 +53,12 @@ const UNDO_CALL: &str = "rollback to savepoint tower_idempotency_receipt";
 struct Surroundings {
     /// Fails unless the original transaction is still open, and then allows its commit.
     lift_guard: String,
-    /// Switches to the role for the receipt, if the sessions can switch roles.
+    /// Switches to the role from before the closure. `None` if the sessions cannot switch roles.
     to_first_role: Option<String>,
     /// Switches back to the closure's role, if the sessions can switch roles.
     to_last_role: Option<String>,
-    /// Restores the session and commits. An empty transaction stays open, and the driver ends it.
+    /// Restores the session and commits. sqlx does not know of this commit, and sends a rollback when its `Transaction`
+    /// is dropped. So `and chain` leaves an empty transaction open for that rollback.
     commit: String,
 }
 
@@ -68,10 +79,12 @@ impl CommitTransaction {
         self.pool_state.remember_table_of(receipt);
         let around = self.surroundings(receipt);
 
-        let Some((start, rest)) = receipt.around_parameter(PLACEHOLDER_LEN) else {
+        // `around_parameter` returns `None` unless the value is safe to put between quotes as it is.
+        let Some((before_parameter, after_parameter)) = receipt.around_parameter(PLACEHOLDER_LEN) else {
             return send_with_bound_parameter(connection, receipt, &around).await;
         };
-        let plain_insert = || around.with_role_switches(&format!("{start}'{}'{rest}", receipt.parameter));
+        let plain_insert =
+            || around.with_role_switches(&format!("{before_parameter}'{}'{after_parameter}", receipt.parameter));
 
         let Some(call) = self.function_call(receipt, &around) else {
             let message = format!("{}; {}; {}", around.lift_guard, plain_insert(), around.commit);
@@ -84,8 +97,9 @@ impl CommitTransaction {
             result => return result,
         };
 
-        // If the error came from the commit instead of the call, the savepoint is gone, so this rollback fails.
-        // Otherwise the rollback also restores the closure's role.
+        // The function seems to be gone or forbidden, so the plain insert is tried. The rollback keeps the closure's
+        // writes, and restores its role. But the commit can raise the same errors, for example in a deferred trigger.
+        // Then the savepoint is gone, the rollback fails, and the error is final.
         if send_muted(connection, UNDO_CALL.to_owned()).await.is_err() {
             return Err(error);
         }
@@ -109,8 +123,10 @@ impl CommitTransaction {
         }
 
         let restore_and_commit = format!("{} COMMIT and chain", self.pool_state.kind().restore_writes());
+        // A spare level is an extra nested sqlx transaction, and only that sets `begun_at`. sqlx will roll back to its
+        // savepoint when it is dropped, so the savepoint has to exist.
         let is_in_spare_level = begun_at.is_some();
-        let commit = join(&[Some(&restore_and_commit), is_in_spare_level.then_some(RESTORE_SPARE)]);
+        let commit = join(&[Some(&restore_and_commit), is_in_spare_level.then_some(RESTORE_SPARE_SAVEPOINT)]);
 
         Surroundings { lift_guard, to_first_role, to_last_role, commit }
     }
@@ -122,8 +138,9 @@ impl CommitTransaction {
             return None;
         }
 
-        // The server logs a failed message with its values. So the function that switches roles itself is called only
-        // if this transaction's `begin` has checked that every role may call it.
+        // `ReceiptWithRole` switches roles itself, so it is called under whichever role the closure has chosen. If that
+        // role lacked the privilege, the server would log the failed message, including the key and the result. So it
+        // is used only if `begin` has checked, for this same table, that every role may call it.
         let is_table_checked = self.role_table.get().is_some_and(|table| receipt.table.as_ref() == Some(table));
         if receipt.has_role_functions && is_table_checked {
             return receipt.as_call(Function::ReceiptWithRole);
@@ -155,51 +172,4 @@ async fn send_with_bound_parameter(
 async fn send_muted(connection: &mut PgConnection, message: String) -> Result<(), Error> {
     muted(raw_sql(AssertSqlSafe(message)).execute(connection)).await?;
     Ok(())
-}
-
-/// Saves the session's user and role before the closure runs. The saved values survive a `commit and chain`.
-pub(super) const SAVE_FIRST_ROLE: &str = "select set_config('tower_idempotency.first_user', session_user, false), \
-    set_config('tower_idempotency.first_role', current_setting('role'), false)";
-
-/// Two expressions that save the user and the role that the closure has left the session with.
-const SAVE_LAST_ROLE: &str = "set_config('tower_idempotency.last_user', session_user, true), \
-    set_config('tower_idempotency.last_role', current_setting('role'), true)";
-
-/// Returns the statement that precedes a receipt.
-///
-/// It switches back to the session's original role, because a role for row-level security may not have access to the
-/// store's tables. If the original role may not insert into the receipts table, the closure's role is kept.
-fn switch_to_first_role(receipts_table: &str) -> String {
-    let receipts = quoted(receipts_table);
-    let to_first = switch_to_saved("first");
-    let to_last = switch_to_saved("last");
-
-    // Without the `usage` privilege on the schema, checking the table's privilege would raise an error.
-    let may_insert = format!(
-        "case when has_schema_privilege((parse_ident({receipts}))[1], 'usage') \
-         then has_any_column_privilege({receipts}, 'insert') else false end"
-    );
-    format!("select {SAVE_LAST_ROLE}, {to_first}, case when not {may_insert} then concat({to_last}) end")
-}
-
-/// Returns the statement that follows a receipt. The commit runs deferred triggers, which need the closure's role.
-fn switch_to_last_role() -> String {
-    format!("select {}", switch_to_saved("last"))
-}
-
-/// Returns two expressions that switch to the user and the role that were saved as `first` or as `last`.
-fn switch_to_saved(prefix: &str) -> String {
-    // The user comes first, because changing the user resets the role.
-    let user = restore_setting("session_authorization", prefix, "user");
-    let role = restore_setting("role", prefix, "role");
-    format!("{user}, {role}")
-}
-
-/// Returns an expression that gives a setting the value of `tower_idempotency.{prefix}_{name}` until the transaction
-/// ends. After `reset all`, the saved value is gone, and nothing changes.
-fn restore_setting(setting: &str, prefix: &str, name: &str) -> String {
-    let saved = format!("current_setting('tower_idempotency.{prefix}_{name}', true)");
-    format!(
-        "case when {saved} not in ('', current_setting('{setting}')) then set_config('{setting}', {saved}, true) end"
-    )
 }

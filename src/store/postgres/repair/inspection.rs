@@ -1,7 +1,21 @@
-//! Finds out from the server's catalog what the tables lack, and returns the SQL that would add it.
+//! Finds out from the server's catalog what the store's tables lack, and returns the SQL that would add it.
 //!
-//! [`repair`](super) runs that SQL, whereas `PostgresStore::check` only reports the flaw. Indexes and constraints are
-//! recognized by their definition, because their names stay with a table that was renamed.
+//! [`repair`](super) runs that SQL, whereas `PostgresStore::check` only reports the flaw. There are two tables. The
+//! *records* table has one row for each idempotency key, with the *token* of the request that owns the key. The
+//! optional *receipts* table has one row for each transaction that such a request has committed.
+//!
+//! `next_change` returns the first of these that is missing:
+//!
+//! | what | without it |
+//! | --- | --- |
+//! | [`RECORD_KEY`] | nothing keeps a key from having two records |
+//! | the defaults of `created_at` and `updated_at` | inserts fail |
+//! | [`TOKEN_KEY`], if receipts are used | the foreign key has nothing to refer to |
+//! | the receipts table, with [`RECEIPT_KEY`] | a transaction could commit twice |
+//! | the foreign key from receipts to records | a request could commit after a retry has taken its key over |
+//! | [`PURGE_INDEX`] | deleting expired records is slow |
+//!
+//! Indexes and constraints are recognized by their definition, because their names stay with a table that was renamed.
 
 use super::MissingReceipts;
 use crate::store::{
@@ -41,7 +55,7 @@ struct Index {
     flaw: Option<Flaw>,
 }
 
-/// The index of the records table that lets only one of several concurrent claims insert its record.
+/// The index of the records table that lets only one of several concurrent requests insert the record of a key.
 const RECORD_KEY: Index = Index { suffix: "key", columns: "scope, idempotency_key", flaw: Some(Flaw::NoKey) };
 
 /// The index of the records table that the foreign key of the receipts refers to.
@@ -67,10 +81,15 @@ enum ReceiptsTable {
     Unrelated,
 }
 
-/// A condition that is true if the foreign key `c` cannot be relied on to reject the receipts of a superseded run.
+/// A condition that is true if the foreign key `c`, a row of `pg_constraint`, cannot be relied on. Its parts test
+/// whether:
 ///
-/// That is so if the key has other columns, does not cascade, is not enforced, or has a disabled trigger, also in a
-/// partition. `conenforced` is read through JSON, because only PostgreSQL 18 and newer have that column.
+/// * Updates or deletes do not cascade (`'c'`).
+/// * The key is not enforced. `conenforced` is read through JSON, because only PostgreSQL 18 and newer have that
+///   column.
+/// * The key does not link exactly the three expected columns to their namesakes.
+/// * One of the triggers that implement the key does not fire in ordinary sessions (`'O'` and `'A'` do). `family` adds
+///   the copies of the key on partitions.
 const IS_INEFFECTIVE: &str = r"
 confupdtype <> 'c' or confdeltype <> 'c' or to_jsonb(c) @> jsonb_build_object('conenforced', false)
 or 3 <> (
@@ -126,7 +145,8 @@ impl Table {
         self.index_change(&self.name(), &PURGE_INDEX).await
     }
 
-    /// Returns the change that gives `created_at` or `updated_at` back its default, which claims rely on.
+    /// Returns the change that gives `created_at` or `updated_at` back its default. The store's inserts omit both
+    /// columns.
     async fn defaults_change(&self) -> Result<Option<Change>, StoreError> {
         let records = self.name();
         let records_oid = oid_of(&records);
@@ -219,6 +239,8 @@ impl Table {
             return Ok(None);
         };
 
+        // The server has written the statement, and has chosen by the size of the table. These beginnings have to match
+        // the `format` calls in `Index::change_query`.
         let concurrent_starts =
             ["drop index concurrently ", "create index concurrently ", "create unique index concurrently "];
         let is_concurrent = concurrent_starts.iter().any(|start| sql.starts_with(start));
@@ -233,10 +255,11 @@ impl Index {
     fn change_query(&self, table: &str, name_prefix: &str) -> String {
         let Self { suffix, columns, flaw } = self;
         let table = quoted(table);
-        let may_be_plain = flaw.is_none();
-        let unique = if may_be_plain { "" } else { "unique " };
+        let may_be_non_unique = flaw.is_none();
+        let unique = if may_be_non_unique { "" } else { "unique " };
 
-        // The column `how` makes the statement concurrent if the table is large, counting all its partitions.
+        // This becomes `t`. Its column `how` makes the statement concurrent if the table is large, either by its
+        // statistics (`relpages`, in pages of 8192 bytes) or by the actual size of all its partitions.
         let table_facts = format!(
             "select oid, relnamespace::regnamespace as schema, case when {SMALL_TABLE_BYTES} < relpages::int8 * 8192 \
                  or {SMALL_TABLE_BYTES} < (select sum(pg_relation_size(id)) from ( \
@@ -245,15 +268,18 @@ impl Index {
              from pg_class c where oid = to_regclass({table})"
         );
 
-        // An index matches if it covers all rows, and has exactly these key columns in this order.
+        // This becomes `found`. An index matches if it covers all rows, and has exactly these key columns in this
+        // order.
         let matching_indexes = format!(
             "select indexrelid, indisvalid from pg_index where indrelid = to_regclass({table}) and indpred is null \
-                 and (indisunique or {may_be_plain}) and '{columns}' = ( \
+                 and (indisunique or {may_be_non_unique}) and '{columns}' = ( \
                      select string_agg(attname, ', ' order by place) \
                      from unnest(indkey::int2[]) with ordinality k (number, place) \
                      join pg_attribute on attrelid = indrelid and attnum = number where place <= indnkeyatts)"
         );
 
+        // This is used only if no matching index is valid, so whatever was found is left over from an interrupted
+        // build.
         let drop_invalid = "select format('drop index %s%s.%I', how, schema, relname) \
             from found join pg_class i on i.oid = indexrelid limit 1";
 

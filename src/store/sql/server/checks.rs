@@ -1,7 +1,9 @@
 //! The checks with which the PostgreSQL and MySQL stores verify their table.
 //!
-//! Each store's `schema` module calls [`check_format`] when it looks the table up. The store's `check` method also
-//! sends the [`trial_writes`], in a transaction that it rolls back.
+//! * A table with the configured name may belong to another application, or to a newer version of this crate.
+//!   [`check_format`] rejects it when the store looks the table up.
+//! * A missing privilege or a trigger would otherwise show only when the first request fails. So the store's `check`
+//!   method sends the [`trial_writes`] at startup, in a transaction that it rolls back.
 
 use std::{fmt, time::Duration};
 
@@ -19,10 +21,12 @@ use crate::{
     },
 };
 
-/// The start of the comment on a records table. The version of the table's format follows it.
+/// The start of the comment on the store's table. The version of the table's format follows it. Existing tables have
+/// this text, so it must not change.
 pub(crate) const COMMENT_PREFIX: &str = "tower-idempotency table format ";
 
-/// The lease of a trial record, which must not expire during the check.
+/// How long the check owns its trial row, and how long the row would be kept after that. Any time that outlasts the
+/// check will do.
 const TRIAL_LEASE: Duration = Duration::from_secs(3600);
 
 /// Rejects a table that has another format, or belongs to another application.
@@ -48,9 +52,10 @@ fn parse_format(comment: &str) -> Option<i64> {
     comment.strip_prefix(COMMENT_PREFIX)?.parse().ok()
 }
 
-/// Returns the writes that claim, renew and complete a trial record, each with its verb for [`failed_trial`].
+/// Returns the writes of an ordinary request for a random key, each with its verb for [`failed_trial`].
 ///
-/// The completion has no retention, so the record has then expired, and the caller can try to purge it.
+/// They have to be sent in this order: *claim* inserts the row, *renew* extends its ownership, and *complete* stores a
+/// response. The response is kept for no time, so the row has then expired, and the caller can try to purge it.
 pub(crate) fn trial_writes() -> [(&'static str, Call); 3] {
     let token = Token::random();
     let key = IdempotencyKey::new(&token.as_uuid().to_string()).expect("a UUID is a valid key");

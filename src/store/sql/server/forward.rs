@@ -2,6 +2,10 @@
 //!
 //! Both public types need the same methods. A blanket impl would show in the public API, and forwarding to an
 //! `impl Store for ServerStore` would box each call's future twice. So each store's `adapter` invokes this macro.
+//!
+//! The methods have no logic of their own, and the two traits document what they do. `inner.batcher` is the queue in
+//! which concurrent writes wait to share a statement. Its `send_fenced` sends a write that applies only while the key's
+//! row still has the caller's `token`.
 
 /// Implements `Store` and `Inspect` for a store type.
 ///

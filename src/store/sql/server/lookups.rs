@@ -1,10 +1,14 @@
-//! Reads the records of concurrent lookups in one statement.
+//! Lets concurrent lookups share one statement. A *lookup* reads a *record*, the row of one idempotency key.
 //!
-//! Each run that [takes over](../../../../ARCHITECTURE.md#glossary) a record looks it up. After a crash, separate
-//! lookups would therefore take all connections, also from the claims of new keys and from the application.
+//! After a crash, many retries arrive at once, and each looks up the record that its first try left behind. With a
+//! connection for each lookup, none would be left for new requests or for the application. So:
 //!
-//! `ServerStore` passes each lookup to [`Lookups`], which collects them while it waits for a connection, and then calls
-//! [`Records::lookup`]. That statement omits large responses, which further statements read afterwards.
+//! 1. The first lookup starts a *batch*, and a task that waits for a connection. Later lookups join the batch
+//!    meanwhile.
+//! 2. The task reads all records in one statement. Each gets an equal share of [`MAX_SHARED_BYTES`], so with 4 lookups,
+//!    a response above 256 KiB is left out.
+//! 3. The records that were left out are read again in groups that fit into that limit, the smallest first.
+//! 4. If a statement fails in a way that a single record can cause, each of its lookups is repeated alone.
 
 use std::{collections::VecDeque, iter, sync::Arc};
 
@@ -37,7 +41,7 @@ type LookupResult = Result<Option<Record>, StoreError>;
 pub(crate) enum Lookup {
     /// The result for the caller.
     Finished(LookupResult),
-    /// The statement has omitted the record's response or step list, which has this size.
+    /// The statement has omitted the body of the record, which has this size.
     TooLarge { bytes: i64 },
 }
 
@@ -58,8 +62,11 @@ impl Lookup {
 /// The lookups of a store and its clones that wait for a connection.
 #[derive(Default)]
 pub(super) struct Lookups {
-    /// The batch that a new lookup joins. The first element is used until the store moves to its
-    /// [thread](crate::store::home), and the second one after that, because the first runtime may be blocked.
+    /// The batch that a new lookup joins.
+    ///
+    /// Once a second tokio runtime calls the store, the store moves its tasks to a [thread of its
+    /// own](crate::store::home). Index 0 is used before that move, and index 1 after it. The first runtime may be
+    /// blocked, and a lookup that joined its batch would then be stuck too.
     next_batch: [NextBatch<RecordId, LookupResult>; 2],
 }
 
@@ -79,8 +86,11 @@ impl Lookups {
     /// Reads a record together with all other lookups that wait for a connection.
     pub(super) async fn look_up<D: Records>(&self, table: &Arc<Table<D>>, id: &RecordId) -> LookupResult {
         let (caller, receiver) = oneshot::channel();
-        let has_moved = table.home().note_caller();
-        let next_batch = &self.next_batch[usize::from(has_moved)];
+        // If this call comes from a second runtime, `note_caller` moves the store to its own thread. It returns whether
+        // the store is there now.
+        let is_on_store_thread = table.home().note_caller();
+        let next_batch = &self.next_batch[usize::from(is_on_store_thread)];
+        // Only the lookup that starts a batch gets it back, so each batch has one task.
         if let Some(new_batch) = next_batch.enqueue(id.clone(), caller) {
             table.home().spawn(send_batch(Arc::clone(table), new_batch));
         }
@@ -118,7 +128,7 @@ async fn send_batch<D: Records>(table: Arc<Table<D>>, batch: Arc<Batch<RecordId,
         1 => ANY_SIZE,
         count => MAX_SHARED_BYTES / count as i64,
     };
-    let mut large_lookups = send(&table, session, lookups, max_bytes).await;
+    let mut large_lookups = send_statement(&table, session, lookups, max_bytes).await;
 
     // The smallest responses are read first, so that a large response neither delays nor fails a smaller one.
     large_lookups.sort_by_key(|large| large.response_bytes);
@@ -128,7 +138,7 @@ async fn send_batch<D: Records>(table: Arc<Table<D>>, batch: Arc<Batch<RecordId,
         if group.is_empty() {
             return;
         }
-        send(&table, table.acquire().await, group, ANY_SIZE).await;
+        send_statement(&table, table.acquire().await, group, ANY_SIZE).await;
     }
 }
 
@@ -152,13 +162,13 @@ fn take_group(remaining: &mut VecDeque<LargeLookup>) -> Vec<PendingLookup> {
 /// Sends a lookup in a statement of its own.
 async fn send_alone<D: Records>(table: Arc<Table<D>>, lookup: PendingLookup) {
     let session = table.acquire_with_permit(&lookup.caller, Ping::Send).await;
-    send(&table, session, vec![lookup], ANY_SIZE).await;
+    send_statement(&table, session, vec![lookup], ANY_SIZE).await;
 }
 
 /// Sends one statement, and gives the callers their results. Returns the lookups whose response exceeds `max_bytes`.
 ///
 /// If acquiring the session has failed, each caller gets that error.
-async fn send<D: Records>(
+async fn send_statement<D: Records>(
     table: &Table<D>,
     session: Result<Session<D::Database>, StoreError>,
     lookups: Vec<PendingLookup>,

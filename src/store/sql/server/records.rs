@@ -1,7 +1,12 @@
-//! The trait through which `ServerStore` reads and writes [records](../../../../ARCHITECTURE.md#glossary).
+//! The trait with which PostgreSQL and MySQL each supply the SQL for their table.
 //!
-//! PostgreSQL and MySQL each implement [`Records`] with their own SQL. `ServerStore` decides which calls share a
-//! statement and when a call is retried, and usually acquires the connection.
+//! The table has one row, a *record*, for each idempotency key. A request *claims* the record, and then owns it for a
+//! limited time, its *lease*. If the lease ends without a response, as after a crash, the record is *abandoned*, and a
+//! retry may take it over. Each owner writes a unique *fencing token* into the record. A write with any other token
+//! changes nothing and returns [`Fenced::Lost`], so a former owner cannot overwrite the new one.
+//!
+//! The methods here only send statements. `ServerStore` decides which writes, or *calls*, share a statement as a
+//! *batch*, and when a call is retried. It usually acquires the connection too.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,13 +25,14 @@ use crate::{
 /// The methods `replace_token`, `change_completed` and `keep_abandoned` do not wait for a locked record. They fail with
 /// `Retry::RowLocked` instead, and their caller [tries again](super::when_unlocked).
 pub(crate) trait Records: Dialect {
-    /// The maximum number of records that one transaction of a purge removes.
+    /// The maximum number of expired records that one transaction removes.
     const PURGE_BATCH: usize;
 
     /// Returns roughly how many bytes a call adds to a batch.
     fn bytes(call: &Call) -> usize;
 
-    /// Sends a batch of calls of one kind, as [`Backend::send`](crate::store::batch::Backend::send) describes.
+    /// Sends a batch of calls that are all of one kind, and returns a result for each, in the same order.
+    /// [`Backend::send`](crate::store::batch::Backend::send) has the full contract.
     fn send_batch(
         table: &Table<Self>,
         session: &mut Session<Self::Database>,
@@ -34,7 +40,8 @@ pub(crate) trait Records: Dialect {
         mode: SendMode,
     ) -> impl Future<Output = Result<Vec<WriteResult>, StoreError>> + Send;
 
-    /// Releases a record. By default, the release joins the next batch of releases.
+    /// Deletes a record that has no response, so that a retry runs as a new request. By default, this joins the next
+    /// batch of releases.
     fn release(
         _table: &Arc<Table<Self>>,
         batcher: &Batcher<Table<Self>>,
@@ -74,23 +81,24 @@ pub(crate) trait Records: Dialect {
         change: &Change,
     ) -> impl Future<Output = Result<Fenced, StoreError>> + Send;
 
-    /// Keeps an abandoned record for `unsettled` after the end of its lease, if it has this fencing token.
+    /// Keeps an abandoned record for `keep_for` after the end of its lease, if it has this fencing token.
     fn keep_abandoned(
         table: &Table<Self>,
         session: &mut Session<Self::Database>,
         id: &RecordId,
         token: Token,
-        unsettled: Duration,
+        keep_for: Duration,
     ) -> impl Future<Output = Result<Fenced, StoreError>> + Send;
 }
 
 /// A change to a completed record. Each variant is named after its method of `Store`.
 #[derive(Clone)]
 pub(crate) enum Change {
-    /// Replaces the response with this one, and removes the record's receipts.
+    /// Replaces the response with this one, and removes the record's receipts, which hold the results of the request's
+    /// own transactions. The key stays used.
     Erase(StoredResponse),
-    /// Removes the record.
+    /// Removes the record, so that the key counts as new.
     Forget,
-    /// Gives the record a new fencing token, response and retention.
+    /// Gives the record a new fencing token and a new response, which is kept for `retention` from now.
     Amend { token: Token, response: StoredResponse, retention: Duration },
 }

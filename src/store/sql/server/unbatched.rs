@@ -1,10 +1,13 @@
-//! Sends a write outside the batches, and retries it while its record is locked.
+//! Sends a write by itself, and retries it while its row is locked.
 //!
-//! Some writes are rare, or may have to wait for the application's transaction, such as the replacement of a
-//! [fencing token](../../../../ARCHITECTURE.md#glossary). Their statements fail at once if the record is locked, and
-//! the waiting happens here. No connection is held between two tries, and each try needs a
-//! [permit](Table::acquire_with_permit) to wait for one. So these writes never keep a batch from getting a connection,
-//! however many there are.
+//! Most writes share a statement with those of other requests, in a *batch*. A write that may have to wait must not do
+//! that. For example, a retry cannot become the owner of a key's row while the previous owner's transaction still has
+//! that row locked.
+//!
+//! Waiting on the server would hold a connection for as long. So these statements fail quickly if the row is locked,
+//! and the waiting happens here, without a connection. Each try also needs one of a few
+//! [permits](Table::acquire_with_permit) to queue for a connection. So these writes never keep a batch from getting
+//! one, however many there are.
 
 use std::{sync::Arc, time::Duration};
 
