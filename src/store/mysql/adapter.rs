@@ -1,7 +1,13 @@
-//! Implements the store traits for `MySqlStore`, and routes each call to the module with its statements.
+//! Connects `MySqlStore` to the store traits, and routes each call to the module that has its SQL.
 //!
-//! `Store` and `Inspect` forward to the `ServerStore` that this store shares with PostgreSQL. That store batches and
-//! retries the calls, and comes back to MySQL through the trait [`Records`].
+//! ```text
+//! caller -> Store or Inspect -> ServerStore         -> Records     -> claims, writes, lookups, changes, purge
+//!           (from the macro)    (batches, retries)     (this file)    (the SQL)
+//! ```
+//!
+//! The table has one row, a *record*, for each idempotency key. A *claim* makes a request the owner of a record, and
+//! writes a random *token* there. Later writes name that token, and return [`Fenced::Lost`] if the record no longer has
+//! it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,6 +33,7 @@ use crate::store::{
 /// Roughly how many bytes of SQL surround the values of one call.
 const SQL_BYTES_PER_CALL: usize = 512;
 
+// Implements `Store` and `Inspect` by forwarding each method to the `ServerStore` in `MySqlStore::inner`.
 impl_store_traits!(MySqlStore);
 
 impl Records for MySqlDialect {
@@ -43,12 +50,14 @@ impl Records for MySqlDialect {
         calls: &[Call],
         mode: SendMode,
     ) -> Result<Vec<WriteResult>, StoreError> {
-        // A failed batch is resent in groups, and all other calls wait in the meantime. So each group first tests
-        // whether its rows are locked. That test fails at once, whereas the write would wait a second for the lock.
+        // `Fallback` means that a batch has failed, and `calls` is one of the smaller groups in which it is resent. All
+        // other calls wait in the meantime, and a write to a locked row would make them wait for another second. So the
+        // group first tests its rows with statements that fail at once.
         if mode == SendMode::Fallback {
             table.transact(session, add_locks(table.message(session), calls)).await?;
         }
 
+        // All calls of a batch have the same kind, so the first one decides.
         let are_claims = calls.first().is_some_and(|call| call.write.kind() == Kind::Claim);
         let results = if are_claims {
             claims::claim_batch(table, session, calls).await
@@ -57,8 +66,9 @@ impl Records for MySqlDialect {
         };
 
         match results {
-            // The rows were free a moment ago, so the lock is probably on a gap. Each smaller group would wait a second
-            // for that lock too, so the calls are sent one by one.
+            // The rows were free a moment ago, so the write has probably met a lock on a gap between rows, which the
+            // test cannot see. After `RowLocked`, ever smaller groups would each wait a second for that lock.
+            // `SplitBatch` sends the calls one by one instead.
             Err(error) if mode == SendMode::Fallback && calls.len() > 1 && error.retry() == Retry::RowLocked => {
                 Err(error.with_retry(Retry::SplitBatch))
             }
@@ -66,9 +76,12 @@ impl Records for MySqlDialect {
         }
     }
 
-    /// Batches the release, unless the store lacks the privilege to read receipts.
+    /// Deletes an unfinished record, so that a retry starts afresh.
     ///
-    /// Without that privilege, the caller cannot know whether the record has a receipt that the release would delete.
+    /// The delete also removes the record's *receipts*, the rows of a second table that prove that the handler has
+    /// committed a transaction. Without them, a retry would commit again, so callers look for receipts before they
+    /// release. If the database user may not read that table, they see none. The release then takes a slower path that
+    /// fails if a receipt exists.
     async fn release(
         table: &Arc<Table>,
         batcher: &Batcher<Table>,
@@ -119,9 +132,9 @@ impl Records for MySqlDialect {
         session: &mut Session,
         id: &RecordId,
         token: Token,
-        unsettled: Duration,
+        kept_for: Duration,
     ) -> Result<Fenced, StoreError> {
-        changes::keep_abandoned(table, session, id, token, unsettled).await
+        changes::keep_abandoned(table, session, id, token, kept_for).await
     }
 }
 

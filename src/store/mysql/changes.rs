@@ -1,8 +1,19 @@
-//! Changes records whose runs have ended: erases, forgets or amends a response, or keeps an abandoned record.
+//! Changes a record, the row of one idempotency key, after its request has ended.
 //!
-//! These writes are rare, so each has a transaction of its own. The transaction locks the record first, and fails at
-//! once if the record is already locked, after which `ServerStore` tries again. Each change applies only if the record
-//! still has the [fencing token](../../../ARCHITECTURE.md#glossary) that the caller has read.
+//! | change             | state of the record | effect                                        |
+//! | ------------------ | ------------------- | --------------------------------------------- |
+//! | `Change::Erase`    | has a response      | replaces the response, but the key stays used |
+//! | `Change::Forget`   | has a response      | deletes the row, so the key counts as new     |
+//! | `Change::Amend`    | has a response      | sets a new token, response and expiry         |
+//! | [`keep_abandoned`] | its request died    | sets how long the row stays                   |
+//!
+//! The key may be used again between the caller's read and its change. So the caller passes the record's *token*, the
+//! random ID of the request that wrote it. If the token differs now, nothing changes, and the result is `Lost`.
+//!
+//! These writes are rare, so each has its own transaction. That locks the row first, and fails at once if the row is
+//! already locked, after which `ServerStore` tries again.
+//!
+//! In the SQL, each `?` and `{at}` takes the next value from the function below it. `{at}` means now plus that value.
 
 use std::time::Duration;
 
@@ -38,7 +49,10 @@ pub(super) async fn change_completed(
     Ok(result_of_change(&replies))
 }
 
-/// Changes how long an abandoned record is kept after its lease has ended.
+/// Makes an abandoned record expire `kept_for` after `lease_until`.
+///
+/// A running request keeps moving `lease_until` forward. A record is abandoned if that time has passed without a
+/// response, as after a crash.
 pub(super) async fn keep_abandoned(
     table: &Table,
     session: &mut Session,
@@ -47,13 +61,13 @@ pub(super) async fn keep_abandoned(
     kept_for: Duration,
 ) -> Result<Fenced, StoreError> {
     let message = add_lock(table.message(session), id);
-    let message = add_keep(message, id, token, kept_for);
+    let message = add_keep_abandoned(message, id, token, kept_for);
 
     let replies = table.transact(session, message).await?;
     Ok(result_of_change(&replies))
 }
 
-/// Reads the result of a change from the reply to the first statement after the lock.
+/// Reads the result by position. Each message must start with the lock, followed by the statement that tests the token.
 fn result_of_change(replies: &[Reply]) -> Fenced {
     match replies {
         [_lock, change, ..] if change.affected > 0 => Fenced::Applied,
@@ -61,11 +75,12 @@ fn result_of_change(replies: &[Reply]) -> Fenced {
     }
 }
 
-/// Adds the statements that replace the response of a locked record, and remove the record's receipts.
+/// Adds the statements that replace the response of a locked record, and remove its receipts.
 ///
-/// The user may lack the privilege to delete receipts, but the foreign key deletes them with their record. So the
-/// record is copied, the original is deleted, and the copy takes its key. A single `replace` would not work, because it
-/// leaves the receipts behind in MySQL 9.6 and newer.
+/// Receipts are rows of a second table that hold the results of the handler's transactions. The user may lack the
+/// privilege to delete them, but the foreign key deletes them with their record. So the record is copied, the original
+/// is deleted, and the copy takes its key. A single `replace` would not work, because it leaves the receipts behind in
+/// MySQL 9.6 and newer.
 fn add_erase(message: Message, id: &RecordId, token: Token, replacement: &StoredResponse) -> Message {
     let original = PrimaryKey::of(id);
     let key_of_copy = temporary_key(token);
@@ -151,11 +166,13 @@ fn add_amend(
 }
 
 /// Sets the expiry of an abandoned record, counted from the end of its lease.
-const KEEP: &str = "update {table} set expires_at = lease_until + interval ? microsecond, purge_at = {at} \
+///
+/// `purge_at` is the indexed time from which the purge considers the row. [`purge_after`] chooses it.
+const KEEP_ABANDONED: &str = "update {table} set expires_at = lease_until + interval ? microsecond, purge_at = {at} \
     where scope = ? and idempotency_key = ? and token = ? and status = 'STARTED' and lease_until <= utc_timestamp(6) \
     and expires_at > utc_timestamp(6)";
 
-fn add_keep(message: Message, id: &RecordId, token: Token, kept_for: Duration) -> Message {
+fn add_keep_abandoned(message: Message, id: &RecordId, token: Token, kept_for: Duration) -> Message {
     let record = PrimaryKey::of(id);
     let values = [
         Value::duration(kept_for),              // expires_at
@@ -164,5 +181,5 @@ fn add_keep(message: Message, id: &RecordId, token: Token, kept_for: Duration) -
         record.key(),
         Value::token(&token),
     ];
-    message.statement(KEEP, &values)
+    message.statement(KEEP_ABANDONED, &values)
 }

@@ -1,10 +1,16 @@
-//! Releases a record if the store lacks the privilege to read [receipts](../../../ARCHITECTURE.md#glossary).
+//! Releases an idempotency key safely when the database user may not read the receipts table.
 //!
-//! A release deletes a record together with its receipts, which are the proof that a transaction has committed. The
-//! server hides the receipts table from a user without privileges on it, so the store cannot look for receipts first.
-//! It renames the record before the delete instead, which the foreign key rejects if the record has a receipt.
+//! Suppose that a handler commits an order, and then fails. Its transaction has also inserted a *receipt*, a row that
+//! stops a retry from committing the order again. *Releasing* the key deletes its row (the *record*), and the foreign
+//! key deletes the receipts with it. So a record that has a receipt must not be released.
 //!
-//! `adapter` chooses between this module and the ordinary, batched release in `writes`.
+//! Callers normally look for receipts first, but the server hides the table from a user without privileges on it.
+//! `adapter` then calls this module, which lets the foreign key do the test. That key cascades deletes but not updates,
+//! so the server refuses to rename a record that has a receipt. One transaction does this:
+//!
+//! 1. Lock the record.
+//! 2. Rename it to a temporary key, which fails if it has a receipt.
+//! 3. Delete the renamed record.
 
 use std::sync::Arc;
 
@@ -24,9 +30,11 @@ use crate::store::{
 /// MySQL's form of [`ROW_REFERENCED`] for a user without privileges on the referencing table.
 const ROW_REFERENCED_BY_HIDDEN_TABLE: u16 = 1217;
 
-/// Releases a record, or fails if the record has a receipt.
+/// Deletes an unfinished record, or fails if the record has a receipt.
 ///
-/// The release may have to wait for a transaction that is inserting a receipt, so it is not batched.
+/// `token` identifies the request that owns the record. Returns `Lost` if the record is no longer that request's.
+///
+/// The release may have to wait for a transaction that is inserting a receipt, so it is not batched with other calls.
 pub(super) async fn release_unless_receipt(
     table: &Arc<Table>,
     id: &RecordId,
@@ -49,6 +57,7 @@ async fn try_release(
     let message = add_delete_renamed(message, &id, token, &new_key);
 
     let replies = table.transact(&mut session, message).await.map_err(|error| failed_release(&table, error))?;
+    // There is one reply for each statement above, in the same order.
     match replies.as_slice() {
         [_lock, _rename, delete, ..] if delete.affected > 0 => Ok(Fenced::Applied),
         _ => Ok(Fenced::Lost),
@@ -65,7 +74,8 @@ fn failed_release(table: &Table, error: StoreError) -> StoreError {
         )));
     }
 
-    // A release is never resent, because a second release could not show whether the first was applied.
+    // `Resend` means that the connection broke, perhaps after the delete. A second try would then find no record, and
+    // wrongly report `Lost`. So the caller gets the error instead.
     if error.retry() == Retry::Resend { error.with_retry(Retry::Never) } else { error }
 }
 

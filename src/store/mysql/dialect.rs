@@ -1,8 +1,11 @@
-//! Tells the shared SQL code how a MySQL or MariaDB table is named and found, and what its errors mean.
+//! Tells the SQL code that all databases share how a MySQL or MariaDB table is named, and what its errors mean.
 //!
-//! The store's first call *resolves* the table: `schema` asks the server about it, and this module caches the result as
-//! [`Resolved`]. Statements then name the table with its database, so a `use` in a handler cannot redirect them. The
-//! table is resolved again if the pool gets connect options with another database.
+//! The store may borrow connections from the application's pool. If a handler has run `use other_db` on one of them, a
+//! bare table name would lead to the wrong database. So the store's first call *resolves* the table: it asks the server
+//! which database has it, and caches the answer as [`Resolved`]. Statements then name both the database and the table.
+//!
+//! The application may also give its pool connect options that name another database. The pool has then *moved*, and
+//! the next call resolves the table again.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool};
 
@@ -45,10 +48,11 @@ pub(super) struct Resolved {
     pub(super) product: Product,
     /// The server's `max_allowed_packet`, which limits the size of a message.
     pub(super) max_message_bytes: usize,
+    /// What is known about the optional table of receipts, whose rows prove that a handler's transaction has committed.
     pub(super) receipts: Receipts,
-    /// Whether the store is known to have the privilege to read any receipts that exist.
+    /// Whether the user is known to have the privilege to read any receipts that exist.
     pub(super) sees_receipts: AtomicBool,
-    /// The check that sets `sees_receipts`.
+    /// Lets concurrent calls share the query that sets `sees_receipts`.
     pub(super) receipts_check: SharedCheck,
 }
 
@@ -88,7 +92,7 @@ impl Dialect for MySqlDialect {
         match table.still_resolved() {
             Some(resolved) => Ok(resolved),
             // This is rare, and without a box it would enlarge the future of every call.
-            None => Box::pin(table.look_up()).await,
+            None => Box::pin(table.resolve_from_server()).await,
         }
     }
 
@@ -97,6 +101,7 @@ impl Dialect for MySqlDialect {
     }
 
     fn unresolve(&mut self) {
+        // This makes a new cache instead of emptying the old one, which other clones of the store still use.
         self.resolved = Arc::default();
     }
 
@@ -104,6 +109,8 @@ impl Dialect for MySqlDialect {
         &resolved.receipts
     }
 
+    /// Begins and rolls back an empty read-write transaction.
+    ///
     /// Never returns `false`, because a read-only server responds with an error.
     async fn can_write(connection: &mut MySqlConnection) -> Result<bool, Error> {
         let empty_transaction = format!("{TAG}{BEGIN_READ_WRITE}; {ROLLBACK}");
@@ -131,7 +138,8 @@ impl Table {
 
     /// Returns the table's database. `pool_database` is the database that the pool's connect options now name.
     ///
-    /// Returns `None` if that is not known yet. The look-up then uses the current database of its session.
+    /// A configured schema wins. Otherwise this is the cached database, or the pool's new one if the pool has moved.
+    /// `None` means that neither is known, and the table is then resolved in the current database of the session.
     pub(super) fn database(&self, pool_database: Option<&str>) -> Option<String> {
         if let Some(configured) = &self.schema {
             return Some(configured.clone());

@@ -1,7 +1,17 @@
-//! Classifies the errors of MySQL and MariaDB by their numbers.
+//! Decides from the number of a MySQL or MariaDB error whether the failed call is tried again, and how.
 //!
-//! `dialect` uses these rules to convert a database error into a [`StoreError`]. An error that only one statement
-//! expects is declared beside that statement.
+//! The store sends the writes of many requests in one transaction, a *batch*, so one bad row fails them all. The
+//! [`Retry`] in each converted error tells the store how to save the others:
+//!
+//! | cause                            | `Retry`      | what the store does                                     |
+//! | -------------------------------- | ------------ | ------------------------------------------------------- |
+//! | the server rejects one row       | `SplitBatch` | resends each call alone, so that only the bad one fails |
+//! | another session has locked a row | `RowLocked`  | resends smaller groups, until the locked row is alone   |
+//! | a deadlock or a similar conflict | `Conflict`   | resends the same statements a few times                 |
+//! | the connection broke             | `Resend`     | resends the calls once                                  |
+//! | anything else                    | `Never`      | returns the error                                       |
+//!
+//! An error number that only one statement expects is declared beside that statement.
 
 use sqlx::Error;
 
@@ -41,7 +51,8 @@ pub(super) fn error_number(error: &StoreError) -> Option<u16> {
 /// Converts a database error into a store error that says how its call may be retried.
 pub(super) fn classify(error: Error) -> StoreError {
     let retry = match mysql_number(&error) {
-        // A value that is too long will never fit, but the other calls of its batch may succeed.
+        // A value that is too long will never fit, so this call is `rejected` for good. All other errors are
+        // `unavailable`, which means that they may pass.
         Some(PACKET_TOO_LARGE | DATA_TOO_LONG) => return StoreError::rejected(error).with_retry(Retry::SplitBatch),
         // These errors concern one row, so the other calls of the batch may succeed.
         Some(SIGNAL | ROW_REFERENCED | CHECK_VIOLATED_ON_MARIADB | CHECK_VIOLATED_ON_MYSQL | WRONG_VALUE) => {

@@ -1,7 +1,15 @@
-//! Reads pages of records for operators and for the [recovery scan](../../../ARCHITECTURE.md#glossary).
+//! The SQL that lists the store's rows, one page at a time.
 //!
-//! `sql::listing` decides where a page begins, and turns its rows into summaries. This module supplies the statements,
-//! which read either by the primary key or by the index on `purge_at`.
+//! Each row is the *record* of one idempotency key. Its primary key is the *scope* (the user or tenant) and that key.
+//! Operators list records, and so does a background task that looks for requests that died halfway. There are two
+//! orders:
+//!
+//! * By the primary key, to go through all records or those of one scope.
+//! * By the indexed column `purge_at`, the time from which a row may be purged. Unfinished work that has to be kept has
+//!   a `purge_at` in a known range, decades ahead, so the index finds it without reading the other rows.
+//!
+//! `sql::listing` chooses the order and the start of each page, and parses the rows. In the SQL, each `?` and `{at}`
+//! takes the next value, and `{at}` means now plus that many microseconds.
 
 use sqlx::mysql::MySqlRow;
 
@@ -26,6 +34,8 @@ impl Listing for MySqlStore {
         let table = &self.inner.table;
         let mut session = table.acquire_for_listing(filter).await?;
 
+        // A listing of one scope begins in its last scope. For a listing of all scopes, `last_scope` sorts after every
+        // real scope, so the two are never equal.
         let is_in_last_scope = after.scope == after.last_scope;
         let message = if is_in_last_scope {
             add_list_in_scope(table.message(&session), &after, limit)
@@ -51,10 +61,16 @@ async fn fetch_rows(table: &Table, session: &mut Session, message: Message) -> R
     Ok(select.map(|reply| reply.rows).unwrap_or_default())
 }
 
-/// The start of each listing, with the columns that `rows::page` reads.
+/// The start of each listing. The shared code reads these columns by position, so their order must stay:
 ///
-/// The length of the response is always null, because the server would have to read the response for it. The times left
-/// for the lease and for the record are null if they mean forever.
+/// ```text
+/// 0 scope      3 status              6 age                     9 token
+/// 1 key        4 HTTP status         7 time to lease_until
+/// 2 attempt    5 response's length   8 time to expires_at
+/// ```
+///
+/// Column 5 is always null, because the server would have to read the response to measure it. Times are in
+/// microseconds. A date from the year 9000 on stands for forever, and gives null.
 const SELECT_SUMMARIES: &str = "select scope, idempotency_key, attempt, status, response_status, null, \
     timestampdiff(microsecond, created_at, utc_timestamp(6)), \
     case when lease_until < '9000-01-01' then timestampdiff(microsecond, utc_timestamp(6), lease_until) end, \
@@ -64,6 +80,8 @@ const SELECT_SUMMARIES: &str = "select scope, idempotency_key, attempt, status, 
 ///
 /// The condition names the rest of the current scope and the later scopes separately, because neither server uses an
 /// index to compare a pair.
+///
+/// In other words, it means `(scope, idempotency_key) > (?, ?)`.
 const ACROSS_SCOPES: &str = " from {table} force index (primary) \
     where scope = ? and idempotency_key > ? or scope > ? order by scope, idempotency_key limit ?";
 
@@ -88,7 +106,9 @@ fn add_list_in_scope(message: Message, after: &Position, limit: i64) -> Message 
     message.statement(SELECT_SUMMARIES, &[]).append(IN_SCOPE, &values)
 }
 
-/// Reads the records of a [`Window`], with `purge_at` as a further column in microseconds since 1970.
+/// Reads the records whose `purge_at` lies in a [`Window`], from where the previous page has ended.
+///
+/// The text first adds column 10 to [`SELECT_SUMMARIES`]: `purge_at` in microseconds since 1970, for the next cursor.
 const BY_PURGE_AT: &str = ", timestampdiff(microsecond, '1970-01-01', purge_at) \
     from {table} where purge_at between {at} and {at} \
     and purge_at >= timestamp'1970-01-01 00:00:00' + interval ? microsecond order by purge_at limit ?";

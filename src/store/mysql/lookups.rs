@@ -1,7 +1,10 @@
-//! Reads [records](../../../ARCHITECTURE.md#glossary) by their primary keys, several in one statement.
+//! Reads the rows (*records*) of several idempotency keys in one statement.
 //!
 //! [`look_up`] serves the store's `lookup` calls. `claims` and `writes` also read records, to find out why a statement
-//! has not changed them.
+//! has not changed them. An expired record stays in the table until it is purged, so each row says whether it has
+//! expired.
+//!
+//! The rows are read by position. [`column`](mod@column) lists the positions.
 
 use std::collections::HashMap;
 
@@ -16,7 +19,9 @@ use super::{
 };
 use crate::store::{RecordId, StoreError, sql::server::Lookup};
 
-/// Reads records in one statement, and returns a result for each ID. Omits each response above `max_bytes`.
+/// Reads records in one statement, and returns a result for each ID, in the order of `ids`.
+///
+/// For a response above `max_bytes`, the result has only its size. That limits how much one statement returns.
 pub(super) async fn look_up(
     table: &Table,
     session: &mut Session,
@@ -48,7 +53,9 @@ pub(super) async fn read_up_to(
 pub(super) struct RecordRows(HashMap<PrimaryKey<'static>, MySqlRow>);
 
 impl RecordRows {
-    /// Collects the rows of a message in which only the statements of this module return rows.
+    /// Collects the rows of all replies to a message.
+    ///
+    /// Each row is taken for a record, so the message must have no other `select` than those of this module.
     pub(super) fn from_replies(replies: Vec<Reply>) -> Result<Self, StoreError> {
         let mut rows = HashMap::new();
         for row in replies.into_iter().flat_map(|reply| reply.rows) {
@@ -64,6 +71,15 @@ impl RecordRows {
 }
 
 /// The positions of the columns that [`SELECT`] and [`SELECT_UP_TO`] return.
+///
+/// ```text
+/// 0 scope              3 token (the owner's ID)   6 status
+/// 1 idempotency_key    4 request_hash             7 response_body
+/// 2 whether expired    5 attempt                  8 microseconds until lease_until
+/// ```
+///
+/// Both statements must keep this order. `PrimaryKey::from_row` reads columns 0 and 1. `rows::live_record`, which
+/// PostgreSQL shares, reads columns 2 to 8.
 pub(super) mod column {
     /// The first of the columns that `rows::live_record` reads.
     pub(crate) const RECORD: usize = IS_EXPIRED;
@@ -74,7 +90,9 @@ pub(super) mod column {
     pub(crate) const OMITTED_BYTES: usize = 9;
 }
 
-/// Reads whole records. The last column is the time until the lease ends, or null if it never ends.
+/// Reads whole records. The caller appends the condition.
+///
+/// A `lease_until` from the year 9000 on stands for forever, and gives null.
 const SELECT: &str = "select scope, idempotency_key, expires_at <= utc_timestamp(6), token, request_hash, \
     attempt, status, response_body, \
     case when lease_until >= '9000-01-01' then null \
@@ -108,6 +126,8 @@ fn add_select_up_to(message: Message, ids: &[&RecordId], max_bytes: i64) -> Mess
 }
 
 /// Ends a `select` with the condition for these records, and lets it return all of them.
+///
+/// Without an explicit limit, the session's `sql_select_limit` could hide rows, whose keys would then look unused.
 fn append_all_ids(message: Message, ids: &[&RecordId]) -> Message {
     let records: Vec<_> = ids.iter().map(|id| PrimaryKey::of(id)).collect();
     append_condition(message, &records).append_text(" ").append_text(NO_LIMIT)

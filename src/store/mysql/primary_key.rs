@@ -1,7 +1,8 @@
-//! Addresses and locks records by their primary key, which consists of the scope and the idempotency key.
+//! Builds the SQL that selects or locks rows of the store's table by their primary key.
 //!
-//! The statements of the other modules take their scope and key from a [`PrimaryKey`]. Those that read or delete a
-//! list of records get their condition from [`append_condition`].
+//! Each row (a *record*) belongs to one idempotency key in one *scope*, which is the user or tenant that sent the key.
+//! These two form the primary key. A scope may be stored escaped or hashed, so statements take both values from a
+//! [`PrimaryKey`], and never directly from a [`RecordId`].
 
 use std::borrow::Cow;
 
@@ -16,7 +17,7 @@ use crate::{
     },
 };
 
-// The statements of `lookups` and `purge` select these two columns first.
+// `from_row` relies on the statements of `lookups` and `purge` to select these two columns first.
 const SCOPE_COLUMN: usize = 0;
 const KEY_COLUMN: usize = 1;
 
@@ -28,6 +29,7 @@ pub(super) struct PrimaryKey<'a> {
 }
 
 impl<'a> PrimaryKey<'a> {
+    /// Converts an ID into its stored form. This allocates only if the scope has to be escaped or hashed.
     pub(super) fn of(id: &'a RecordId) -> Self {
         let (scope, key) = stored_id(id);
         let scope = match scope {
@@ -55,17 +57,19 @@ impl<'a> PrimaryKey<'a> {
     }
 }
 
-/// Returns an idempotency key that a transaction can give to a row temporarily, until just before it commits.
+/// Returns an idempotency key under which a transaction can park a row. The row must be gone or renamed by the commit.
 ///
-/// The key cannot collide with a real one, because no client can send a key with a NUL.
+/// The key cannot collide with a real one, because no client can send a key with a NUL. `token` is the random ID of the
+/// row's owner, which keeps the keys of different rows apart.
 pub(super) fn temporary_key(token: Token) -> String {
     format!("\0{}", hex(token.as_uuid().as_bytes()))
 }
 
 /// Continues the last statement of a message with the condition that matches exactly these records.
 pub(super) fn append_condition(message: Message, records: &[PrimaryKey<'_>]) -> Message {
-    // An `in` list is the fastest form. But MariaDB would scan the whole table to delete a list of one record, and it
-    // finds no rows for a list of hidden values.
+    // An `in` list is the fastest form, but MariaDB has two problems with it. It scans the whole table to delete a list
+    // of one record. And it finds no rows if the values are parts of a session variable instead of literals, as they
+    // are in a message that hides its values from logs.
     let can_use_in_list = records.len() != 1 && !message.hides_values();
     if can_use_in_list {
         message
@@ -84,7 +88,7 @@ pub(super) fn append_condition(message: Message, records: &[PrimaryKey<'_>]) -> 
 
 /// Adds a statement that locks a record, and fails at once if another transaction has locked it.
 ///
-/// A write would wait a second for that lock, which is the store's `innodb_lock_wait_timeout`.
+/// Callers put this before a write, which would otherwise wait a second (the store's `innodb_lock_wait_timeout`).
 pub(super) fn add_lock(message: Message, id: &RecordId) -> Message {
     let message = message.statement("select 1 from {table} where ", &[]);
     append_condition(message, &[PrimaryKey::of(id)]).append_text(" for update nowait")

@@ -1,8 +1,14 @@
-//! Finds out whether a server that does not respond on a connection is still working, or has vanished.
+//! Helps to tell a slow server from a dead connection.
 //!
-//! `sql::transaction` asks that through the trait [`Server`], if the transaction of an ended run takes long to finish.
-//! The answer depends on how long the pool's sessions wait for a row lock, so `safeguards` calls
-//! [`remember_lock_timeout`] whenever it begins a transaction.
+//! Suppose that a request is cancelled while its transaction is waiting for a reply. A background task keeps waiting,
+//! so that the connection can return to its pool. If the server has vanished, that reply never comes, and the pool has
+//! lost a connection. So `sql::transaction` regularly opens another connection, the *probe*, and asks for how long the
+//! busiest session of the same user has been working. It gives up if the answer is less than half of its own wait.
+//!
+//! An answer that is too low would close a healthy connection. That can happen, because the server hides a session from
+//! its user while it is in a trigger or a procedure, where it may be waiting for a row lock. So the answer is never
+//! below half of the row lock timeout. With a timeout of 120 s, for example, it is at least 60 s, and the task waits
+//! for at least 120 s.
 
 use std::{
     sync::{
@@ -17,13 +23,11 @@ use sqlx::{MySql, MySqlConnection, MySqlPool, Row};
 
 use crate::store::sql::{pools::Pools, server::Probe, transaction::Server};
 
-/// Selects the seconds for which the busiest session of this user has been working.
+/// Selects the seconds for which the busiest session of this user has been working, but at least half the lock timeout.
 ///
-/// Within a trigger or a procedure, a session is listed under the definer, and hidden from its own user. So the result
-/// is at least half of the lock timeout, and the caller, which waits twice as long, outlasts one hidden wait.
-///
-/// A replica selects null, because a proxy may send this query there while the work runs on the primary. Aurora marks
-/// its readers with `innodb_read_only`, and since MariaDB 12, `read_only` is a text.
+/// A proxy may send this query to a replica while the work runs on the primary. So a replica selects null, which means
+/// "unknown". Aurora marks its replicas with `innodb_read_only`. `read_only` is compared as text, because it is a
+/// number before MariaDB 12 and a text since.
 const LONGEST_WORK: &str = r"
     select cast(if(@@innodb_read_only or concat(@@read_only) not in ('0', 'OFF'), null,
         greatest(max(time), @@innodb_lock_wait_timeout div 2)) as signed)
@@ -48,7 +52,7 @@ impl Server for MySqlPool {
 /// hooks.
 static LOCK_TIMEOUTS: Pools<MySql, OnceLock<u64>> = Pools::new();
 
-/// The longest of the [`LOCK_TIMEOUTS`] that any pool has had.
+/// The longest of the [`LOCK_TIMEOUTS`] that any pool has had. It guards no other data, so `Relaxed` is enough.
 static LONGEST_LOCK_TIMEOUT: AtomicU64 = AtomicU64::new(0);
 
 /// Returns how long the sessions of a pool wait for a row lock.
@@ -63,9 +67,10 @@ fn lock_timeout(pool: &MySqlPool) -> Duration {
 /// Selects the session's row lock timeout. It reads no table, so it does not fix the snapshot of the transaction.
 const SELECT_LOCK_TIMEOUT: &str = r"select cast(@@innodb_lock_wait_timeout as unsigned)";
 
-/// Asks a session for its row lock timeout, unless the timeout of its pool is already known.
+/// Asks a session for its row lock timeout, and stores that for its pool, unless it is already known.
 ///
-/// Errors are ignored. The caller has just begun a transaction, and would leave the session unrestored if it failed.
+/// `safeguards` calls this after it has begun a transaction and changed the session's settings. An error here would
+/// make it return without restoring them, so errors are ignored, and the next transaction asks again.
 pub(super) async fn remember_lock_timeout(pool: &MySqlPool, connection: &mut MySqlConnection) {
     let pool_timeout = LOCK_TIMEOUTS.of(pool);
     if pool_timeout.get().is_some() {

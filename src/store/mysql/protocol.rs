@@ -1,11 +1,26 @@
-//! Builds the text messages that the store sends to the server, and reads their replies.
+//! Builds SQL text with several statements, sends it in one round trip, and collects the replies.
 //!
-//! A [`Message`] holds several statements, which take one round trip together. Their values are hexadecimal or decimal
-//! literals, which mean the same in every SQL mode and character set. So nothing has to be prepared, and proxies do not
-//! have to keep prepared statements.
+//! A prepared statement holds only one statement, and some proxies cannot keep it. So a [`Message`] writes its values
+//! into the text. They are hexadecimal or decimal literals, which need no escaping, and mean the same in every SQL mode
+//! and character set.
 //!
-//! The other modules write their statements as templates. In a template, `?` stands for the next [`Value`], `{at}` for
-//! the current time plus the next value in microseconds, and `{table}` for the quoted name of the records table.
+//! Callers write each statement as a template with these placeholders:
+//!
+//! | placeholder | becomes                                               |
+//! | ----------- | ----------------------------------------------------- |
+//! | `?`         | the next [`Value`]                                    |
+//! | `{at}`      | the current time plus the next value, in microseconds |
+//! | `{table}`   | the quoted name of the store's table                  |
+//!
+//! ```text
+//! template:  update {table} set expires_at = {at} where scope = ?
+//! values:    Number(5), Bytes(b"ab")
+//! text:      update `shop`.`keys` set expires_at = utc_timestamp(6) + interval 5 microsecond where scope = x'6162'
+//! ```
+//!
+//! The text may end up in a log, where keys and responses do not belong. A message can therefore *hide* its values. It
+//! then first sends all bytes into one session variable, as a bind parameter, which costs another round trip. In place
+//! of `x'6162'`, the text has `substring(@tower_idempotency, 1, 2)`.
 
 use std::{fmt::Write, mem, sync::Arc, time::Duration};
 
@@ -35,7 +50,8 @@ const AT: &str = "utc_timestamp(6) + interval ? microsecond";
 pub(super) enum Value<'a> {
     Bytes(&'a [u8]),
     Number(i64),
-    /// A `case` expression that gives each row the value for its fencing token.
+    /// `case token when … then … end`, with which one `update` gives each row its own value. The column `token` has the
+    /// random ID of the request that owns the row.
     ByToken(&'a [TokenCase<'a>]),
 }
 
@@ -72,11 +88,11 @@ pub(super) struct Message {
     /// The quoted name of the records table.
     table: Arc<str>,
     text: String,
-    /// The number of statements, without those that were appended or prepended as plain text.
+    /// The number of statements from `statement`. SQL that other methods add is not counted.
     statements: usize,
     /// The bytes of all values, if they must stay out of the text. They are then sent first, into a session variable.
     hidden_values: Option<Vec<u8>>,
-    /// Whether the message runs with the store's session settings, which have to be restored if it fails.
+    /// Whether the text changes or restores session settings. After an error, the sender then has to restore them.
     uses_store_settings: bool,
 }
 
@@ -93,7 +109,7 @@ impl Message {
     }
 
     /// Returns a message whose text is complete, and contains no keys or responses. It counts as one statement.
-    pub(super) fn plain(text: impl Into<String>) -> Self {
+    pub(super) fn from_sql(text: impl Into<String>) -> Self {
         Self { text: text.into(), statements: 1, ..Self::default() }
     }
 
@@ -104,6 +120,10 @@ impl Message {
     }
 
     /// Adds a statement. The values replace the placeholders of its template, in order.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the template has more placeholders than there are values, or an unknown word in braces.
     pub(super) fn statement(mut self, template: &str, values: &[Value<'_>]) -> Self {
         if self.statements > 0 {
             self.text.push_str("; ");
@@ -156,8 +176,8 @@ impl Message {
         self.append_text("; ").append_text(sql)
     }
 
-    /// Notes that the session's own settings have to be restored if this message fails.
-    pub(super) fn using_store_settings(mut self) -> Self {
+    /// Marks the message as one after whose failure the session's own settings have to be restored.
+    pub(super) fn restoring_settings_on_error(mut self) -> Self {
         self.uses_store_settings = true;
         self
     }
@@ -175,7 +195,7 @@ impl Message {
     }
 
     /// Returns the size of the message. Hidden values count as if they were in the text, so the same limits apply.
-    pub(super) fn bytes(&self) -> usize {
+    pub(super) fn size_in_bytes(&self) -> usize {
         let hidden_bytes = self.hidden_values.as_ref().map_or(0, Vec::len);
         self.text.len() + 2 * hidden_bytes
     }
@@ -195,7 +215,7 @@ impl Message {
 
     /// Writes a template, and replaces its placeholders.
     ///
-    /// The written text is never parsed again, because a database name may contain any character.
+    /// This takes one pass, and never searches its own output, because a database name may contain `?` or `{`.
     fn write_template(&mut self, template: &str, values: &[Value<'_>]) {
         let mut values = values.iter().copied();
         let mut rest = template;
@@ -232,7 +252,7 @@ impl Message {
 
     /// Writes bytes as a literal, or as a part of the session variable that holds the hidden values.
     fn write_bytes(&mut self, bytes: &[u8]) {
-        // In Oracle mode, an empty part of the variable would be null, so an empty value is always a literal.
+        // With `sql_mode = ORACLE`, an empty `substring` would be null, so an empty value is always a literal.
         if let Some(hidden_values) = &mut self.hidden_values
             && !bytes.is_empty()
         {

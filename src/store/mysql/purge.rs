@@ -1,8 +1,12 @@
-//! Removes expired [records](../../../ARCHITECTURE.md#glossary), one batch in each transaction.
+//! Deletes expired rows (*records*) from the store's table, because MySQL has no TTL.
 //!
-//! A transaction takes two round trips. The first finds and locks expired records by the index on `purge_at`, and the
-//! second deletes them by their primary keys. The transaction runs at read committed, which locks no gaps, so new
-//! records do not have to wait. `ServerStore::purge` repeats these batches up to its own limit.
+//! A record has two times. From `expires_at` on, its idempotency key counts as new. `purge_at` is indexed, and is never
+//! later than `expires_at`. It may be earlier, which spares most writes an update of the index. So the purge finds
+//! candidates by `purge_at`, and deletes only those whose `expires_at` has passed too.
+//!
+//! Each batch is one transaction with two round trips. The first finds and locks the rows, and the second deletes them
+//! and commits. The transaction runs at read committed, which locks no gaps, so inserts of new keys do not have to
+//! wait. `ServerStore::purge` repeats these batches up to its own limit.
 
 use std::sync::atomic::Ordering;
 
@@ -49,7 +53,8 @@ async fn try_purge_batch(table: &Table, session: &mut Session, limit: usize) -> 
 
     let removed = delete_and_commit(table, session, &expired).await?;
 
-    // A purge skips the rows that others have locked, so after the last record it starts again from the beginning.
+    // The cursor is the `purge_at` at which the next batch begins. After the last batch, it goes back to 0, so that the
+    // next purge finds the rows that this one has skipped. It is only a hint, so `Relaxed` is enough.
     let may_have_more = removed == limit;
     let cursor = if may_have_more { last_purge_at } else { 0 };
     table.purge_cursor.store(cursor, Ordering::Relaxed);
@@ -67,7 +72,9 @@ async fn begin_and_lock_expired(
     let message = settings::apply_before(message, Timeouts::after(table.statement_time));
 
     let mut replies = table.send(session, table.statement_time, message).await?;
+    // If the purge is cancelled from here on, the connection must not return to a pool with its open transaction.
     session.keep_open();
+    // The `select` is the last statement of the message.
     Ok(replies.pop().map(|reply| reply.rows).unwrap_or_default())
 }
 
@@ -85,6 +92,7 @@ async fn delete_and_commit(
     };
 
     let replies = table.send(session, table.statement_time, settings::restore_after(message)).await?;
+    // The first reply is that of the delete. Without a delete, it is that of the commit, which affects no rows.
     let deleted = replies.first().map_or(0, |reply| reply.affected);
     Ok(usize::try_from(deleted).unwrap_or(usize::MAX))
 }
@@ -106,9 +114,10 @@ fn add_lock_expired(message: Message, earliest_purge_at: i64, limit: usize) -> M
     message.statement(LOCK_EXPIRED, &[Value::Number(earliest_purge_at), Value::Number(limit)])
 }
 
-/// Removes records if they have expired.
+/// Removes records if they have expired. The caller appends the condition that names them.
 ///
-/// The purge tests the expiry again, so it spares a new claim even if the server did not lock what it found.
+/// If the server did not lock the rows that the purge found, a new request may have reused one of their keys since.
+/// Testing the expiry again spares that request's row.
 const DELETE_EXPIRED: &str = "delete from {table} where expires_at <= utc_timestamp(6) and ";
 
 /// Adds one statement that removes those of these records that have expired.

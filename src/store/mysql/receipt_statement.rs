@@ -1,11 +1,19 @@
-//! Builds the statement that inserts a [receipt](../../../ARCHITECTURE.md#glossary) in the application's transaction.
+//! Builds the statement that inserts a *receipt*, a row that proves that a handler's transaction has committed.
 //!
-//! The statement reads its record with a lock, and fails unless the record has the run's fencing token. A locking read
-//! sees the latest token at any isolation level, and a takeover waits until the reading transaction has committed.
+//! The statement runs in that transaction, so the receipt commits exactly if the handler's writes do. A retry that
+//! finds the receipt skips those writes.
 //!
-//! A [`ReceiptStatement`] has one text parameter, so that the application can execute it with any driver. That
-//! parameter holds five [`Fields`], which the SQL splits again. If this crate sends the statement itself, `commit` uses
-//! the cheaper form that [`as_text`] returns.
+//! The statement also stops a handler that has been replaced. Suppose that a process pauses, and a retry takes its
+//! idempotency key over. The key's row (its *record*) then has the retry's *token*, a random ID. When the first process
+//! continues, its statement finds no record with its own token, and fails. It reads the record with a lock, which shows
+//! the latest token at any isolation level, and makes a takeover wait until the transaction has ended.
+//!
+//! The SQL has two forms, which must stay equivalent:
+//!
+//! * [`Table::receipt_statement`] has a single text parameter, so that an application can run it with any driver. The
+//!   parameter holds five comma-separated [`Fields`], which the SQL splits again.
+//! * [`with_literal_fields`] has the fields as literals, which is cheaper. It is used if this crate sends the
+//!   statement.
 
 use super::{dialect::Table, protocol::TAG, receipts::receipts_name_for, safeguards::FAIL_UNLESS_WRITTEN};
 use crate::{
@@ -14,18 +22,22 @@ use crate::{
     store::{ReceiptStatement, RecordId, Token, sql::rows::stored_id},
 };
 
-/// The time in UTC, even if the session has set `timestamp`.
+/// The real time in UTC.
+///
+/// The application's session may have frozen its clock with `set timestamp`. `sysdate` ignores that setting, so its
+/// distance from `now` is the correction.
 const NOW: &str = "utc_timestamp(6) + interval timestampdiff(microsecond, now(6), sysdate(6)) microsecond";
 
-/// Precedes the insert on a MariaDB with snapshot isolation, which would reject a record that was renewed after the
-/// transaction's first read.
+/// Precedes the insert on a MariaDB with snapshot isolation.
+///
+/// The store keeps updating the record on another connection while the handler runs. With snapshot isolation, the
+/// locking read would fail if that has happened since the transaction's first read.
 const WITHOUT_SNAPSHOT: &str = "set statement innodb_snapshot_isolation = off for ";
 
 impl Table {
     /// Returns the statement that inserts a receipt.
     ///
-    /// If the run does not own the record, `exp` overflows, which is an error in every SQL mode and without foreign
-    /// keys. Without the cast, MySQL would silently truncate the parameter at 64 KiB. MariaDB skips the cast.
+    /// `name_hash` identifies the transaction among those of its request, in hexadecimal. `receipt` is its result.
     pub(super) fn receipt_statement(
         &self,
         id: &RecordId,
@@ -41,6 +53,15 @@ impl Table {
         let settings = if has_snapshot_isolation { WITHOUT_SNAPSHOT } else { "" };
 
         let Fields { scope, key, name_hash, receipt, token } = field_expressions();
+        // The SQL works like this:
+        //
+        // * `m.p` is the parameter. Without the cast, MySQL would silently truncate it at 64 KiB. MariaDB skips the
+        //   `/*!80000 … */` comments that contain the cast.
+        // * The left join yields exactly one row, in which `t.token` is null unless the record has the caller's token.
+        // * In that case, the condition computes `exp(1000)`, which overflows. That is an error in every SQL mode, and
+        //   also with foreign key checks off.
+        //
+        // The text has two parts, so that the statement knows the position of its `?`.
         let before_placeholder = format!(
             "{TAG}{settings}insert into {receipts} (scope, idempotency_key, created_at, name_hash, receipt) \
              select t.scope, t.idempotency_key, t.created_at, {name_hash}, {receipt} \
@@ -55,6 +76,7 @@ impl Table {
         );
 
         let statement = self.new_receipt_statement(&before_placeholder, &from_placeholder, parameter);
+        // This copy lets `with_literal_fields` notice if someone has edited the SQL.
         let replaceable = Some(statement.sql.clone());
         ReceiptStatement { table: Some(records), replaceable, has_snapshot_isolation, ..statement }
     }
@@ -64,6 +86,8 @@ impl Table {
 ///
 /// The fields are separated by commas. They are hexadecimal, so the character set of the session does not matter. The
 /// token is the last field, so a truncated parameter matches no record.
+///
+/// [`join_parameter`], [`split_parameter`] and [`field_expressions`] all rely on this order, and must change together.
 struct Fields<T> {
     scope: T,
     key: T,
@@ -111,7 +135,7 @@ pub(super) fn as_text(statement: &ReceiptStatement) -> Option<String> {
 ///
 /// This form costs the server much less, because it neither materializes nor splits the parameter.
 fn with_literal_fields(statement: &ReceiptStatement) -> Option<String> {
-    // A wrapper of the store may have changed the statement.
+    // An application's wrapper around the store may have edited the SQL, and rebuilding it would undo that edit.
     let is_unchanged = statement.replaceable.as_ref() == Some(&statement.sql);
     if !is_unchanged {
         return None;

@@ -1,11 +1,22 @@
-//! Adds missing indexes and constraints to the tables, without blocking writes.
+//! Adds missing indexes and constraints to the store's tables, while the application keeps writing to them.
 //!
-//! A table that was swapped or restored may have lost them. A migration calls [`Table::repair`], which reads the
-//! definitions of the tables, makes the most urgent change, and repeats that until nothing is missing. The store's
-//! `check` calls [`Table::check_structure`], which only reports what is missing.
+//! The store has a *records* table, with a row for each idempotency key. It may also have a *receipts* table, whose
+//! rows prove that a handler's transaction has committed, and which a foreign key deletes with their record. A table
+//! that an administrator has swapped or restored may have lost its keys. Without the primary key, for example, two
+//! requests could both insert the same idempotency key, and both run.
 //!
-//! Writes queue behind a request for a metadata lock. So on MariaDB, a migration usually does not wait for that lock at
-//! all. On MySQL, it waits for one second, which is the server's minimum.
+//! [`Table::repair`] reads `show create table`, makes the first change from this list that is needed, and repeats that:
+//!
+//! 1. Add the primary key of the records.
+//! 2. Create the receipts table, if the caller asks for it.
+//! 3. Add the primary key of the receipts, add their foreign key, and drop any foreign key to another table.
+//! 4. Optional: add the index on `purge_at`.
+//! 5. Optional: correct the [`ReceiptsNote`].
+//!
+//! [`Table::check_structure`] changes nothing, and fails if a change that is not optional is needed.
+//!
+//! While `alter table` waits for its metadata lock, all writes queue behind it. So a change waits as briefly as it can,
+//! and is tried again after a pause.
 
 use std::time::Duration;
 
@@ -32,7 +43,7 @@ use crate::store::{
 /// More changes than a migration ever needs. The limit prevents an ineffective change from being repeated forever.
 const MAX_CHANGES: u32 = 32;
 
-/// On MariaDB, one in this many tries waits for the metadata lock, because a busy table may never be unlocked.
+/// On MariaDB, most tries do not wait for the metadata lock. One in this many does, because a busy table is never free.
 const TRIES_PER_LOCK_WAIT: u32 = 20;
 
 /// How long the store waits for one change, which may build an index on a large table.
@@ -50,15 +61,18 @@ const NAME_TAKEN: [u16; 5] = [
 /// The column of `show create table` that has the definition.
 const DEFINITION_COLUMN: usize = 1;
 
-/// The comment of the column `token`, without the [`RECEIPTS_NOTE`].
+/// The comment of the column `token`, without the [`RECEIPTS_NOTE`]. The `create table` in `schema` has the same text.
 const TOKEN_COMMENT: &str = "the run that owns the record";
 
 /// Ends the comment of the column `token` if a receipts table exists.
+///
+/// Existing tables are searched for this text, so a new wording would miss their notes.
 const RECEIPTS_NOTE: &str = ", and may add receipts";
 
-/// Whether the records table notes that a receipts table exists.
+/// Whether a column comment in the records table says that a receipts table exists.
 ///
-/// The server hides the receipts table from a user without privileges on it, but that user can still read the note.
+/// The server hides the receipts table from a user without privileges on it. That user can still read the comment, so
+/// the store's `check` can report the missing privilege.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReceiptsNote {
     Present,
@@ -90,7 +104,7 @@ enum LockWait {
 
 /// What the server has returned for `show create table`.
 enum Definition {
-    /// The definition, in lower case and without quotes, which depend on the session.
+    /// The `create table` statement, in lower case and without quotes, because their style depends on the session.
     Text(String),
     Missing,
     Denied,
@@ -102,9 +116,11 @@ impl Table {
         let name = self.name();
         let product = self.resolve().await?.product;
 
-        // The time limits for waiting on locks start again after each successful change.
+        // `first_try` limits the waiting for locks, and starts again after each successful change.
         let mut first_try = Instant::now();
         let mut tries = 0;
+        // This also counts the failures after which the loop goes on without a pause, so that those cannot repeat
+        // forever.
         let mut changes = 0;
         let mut taken_names = 0;
 
@@ -135,6 +151,7 @@ impl Table {
                 continue;
             }
 
+            // The old table of a swap may still hold the name of the foreign key. The next try uses a numbered name.
             let is_name_taken = error_number(&error).is_some_and(|number| NAME_TAKEN.contains(&number));
             if is_name_taken {
                 taken_names += 1;
@@ -145,7 +162,7 @@ impl Table {
             if let Some(flaw) = change.flaw {
                 return Err(flaw.unrepaired(&name, error));
             }
-            // Optional changes come last, so the store has everything that it needs.
+            // Optional changes come last, so the store has all that it needs. The warning ends with the table's name.
             warn_skipped(&name, "update the index on purge_at or the comments of");
             break;
         }
@@ -224,6 +241,7 @@ impl Table {
             (Definition::Denied, _) => None,
         };
 
+        // This matches any index whose first column is `purge_at`, whatever its name is.
         if !records.contains(" (purge_at") {
             let add = format!("alter table {} add key purge_at (purge_at), lock = none", names.records);
             return Ok(Some(Change::optional(add)));
@@ -239,7 +257,7 @@ impl Table {
     /// Reads the definition of a table. `information_schema` would hide constraints from a user who may only read it.
     async fn read_definition(&self, table: &str) -> Result<Definition, StoreError> {
         let mut session = self.acquire().await?;
-        let show = Message::plain(format!("{TAG}show create table {table}"));
+        let show = Message::from_sql(format!("{TAG}show create table {table}"));
         let replies = match self.transact(&mut session, show).await {
             Ok(replies) => replies,
             Err(error) if error_number(&error) == Some(NO_SUCH_TABLE) => return Ok(Definition::Missing),
@@ -263,9 +281,9 @@ impl Table {
             LockWait::OneSecond => 1,
         };
 
-        // Without `foreign_key_checks`, the server adds a foreign key without copying the table, and receipts without a
-        // record stay.
-        let message = Message::plain(format!(
+        // With `foreign_key_checks` off, the server adds a foreign key without copying the table. It also accepts
+        // existing receipts whose record is gone.
+        let message = Message::from_sql(format!(
             "set session foreign_key_checks = 0, session innodb_lock_wait_timeout = {seconds}; {TAG}{statement}"
         ));
         let message = settings::apply_during(message, Timeouts { table_lock_seconds: seconds, statement_seconds: 0 });
@@ -310,7 +328,8 @@ impl Change {
 
     /// Returns how long the change waits for its locks in the migration's try with this number.
     fn lock_wait(&self, product: Product, try_number: u32) -> LockWait {
-        // An index build needs the lock at its end, and its work would be lost if it did not wait.
+        // An index build needs the lock again at its end, and its work would be lost if it did not wait. Such a
+        // statement is recognized by its last words, so each statement that builds an index must end with them.
         let builds_index = self.statement.ends_with("lock = none");
         if !product.is_mariadb() || builds_index || try_number.is_multiple_of(TRIES_PER_LOCK_WAIT) {
             LockWait::OneSecond

@@ -1,12 +1,21 @@
-//! Begins and rolls back the transactions in which the application's own statements run.
+//! Begins and rolls back the transactions in which a handler's own SQL runs.
 //!
-//! Such a transaction can end early: the server rolls it back after a deadlock, and a statement such as `create table`
-//! commits it. The application's later writes would then commit by themselves. So [`begin`] sets two safeguards:
+//! A handler's writes must commit together with the store's proof of them, or a retry would repeat them. But MySQL can
+//! end a transaction early: a deadlock rolls it back, and a statement such as `create table` commits it. If the handler
+//! goes on, each further write would commit by itself. So [`begin`] sets two safeguards:
 //!
-//! * A savepoint, which disappears with the transaction, and so shows whether the original transaction is still open.
-//! * Session settings under which no later write commits, until [`ALLOW_WRITES`] restores them.
+//! * A savepoint, which disappears with the transaction. Releasing it fails if the transaction has ended early.
+//! * Session settings under which no write commits after the transaction has ended.
 //!
-//! `transaction` uses these functions for transactional mode, and `commit` uses them for `Attempt::commit`.
+//! ```text
+//! begin:     start transaction; SET_SAVEPOINT; REFUSE_LATER_WRITES
+//!            the handler's statements
+//! commit:    RELEASE_SAVEPOINT; the store's write; FAIL_UNLESS_WRITTEN; commit; ALLOW_WRITES
+//! rollback:  RELEASE_SAVEPOINT; rollback; ALLOW_WRITES
+//! ```
+//!
+//! Each line is one message, and the server skips the rest of a message after an error. So a failed test prevents the
+//! commit behind it. The modules `transaction` and `commit` build the commit from the constants in this file.
 
 use sqlx::{AssertSqlSafe, Error, MySql, MySqlPool, Transaction};
 
@@ -35,15 +44,18 @@ const REFUSE_LATER_WRITES: &str = "set session transaction read only; \
 
 /// Undoes [`REFUSE_LATER_WRITES`].
 ///
-/// The session was writable before, because the run's claim was written with the same settings. These statements commit
-/// an open transaction, so they must follow the commit or the rollback.
+/// Turning `autocommit` on commits an open transaction, so these statements must follow the commit or the rollback.
+///
+/// The old access mode is not saved. It was read-write, because the store has already inserted the request's key with
+/// the same settings.
 pub(super) const ALLOW_WRITES: &str =
     "set session transaction read write; set session autocommit = @tower_idempotency_autocommit";
 
-/// Follows a completion or a receipt, and fails with [`OUT_OF_RANGE`] unless that statement has written its row.
+/// Fails with [`OUT_OF_RANGE`] unless the statement directly before it has written exactly one row.
 ///
-/// The server then skips the rest of the message, which has the commit. `exp(1000)` overflows, which is an error in
-/// every SQL mode. If the connection has broken in the meantime, `row_count()` is -1.
+/// The store's write matches no row if another request has taken the key over, which is no error by itself. This
+/// statement then computes `exp(1000)`, which overflows in every SQL mode. It also fails if the connection has broken
+/// in the meantime, because `row_count()` is then -1.
 pub(super) const FAIL_UNLESS_WRITTEN: &str = "set @tower_idempotency_lost = exp(1000 * (row_count() <> 1))";
 
 pub(super) const OUT_OF_RANGE: u16 = 1690;
@@ -88,8 +100,9 @@ fn begin_statements(isolation: Option<&str>, preamble: &str, start: &str) -> Str
 
 /// Tries to begin the transaction on one connection after another, and terminates each read-only session.
 ///
-/// After a switchover, the pool still has its connections to the old primary. Closing the idle ones is not enough,
-/// because a saturated pool has none. This fails once it has tried more connections than the pool had.
+/// After a switchover, the pool still has its connections to the old primary, which is now read-only. Closing the idle
+/// ones is not enough, because a saturated pool has none. This fails once it has tried more connections than the pool
+/// had.
 async fn leave_old_primary(pool: &MySqlPool, statements: &str) -> Result<Transaction<'static, MySql>, Error> {
     close_idle(pool);
     let mut retries_left = pool.size();
@@ -120,8 +133,9 @@ pub(super) fn undo(transaction: Transaction<'static, MySql>) -> impl Future<Outp
 
 /// Rolls a transaction back with the statements `rollback`, and restores its session.
 ///
-/// Fails if the transaction had ended early. The server has then skipped `rollback`, so each statement of `clean_up` is
-/// tried on its own instead.
+/// Fails if the transaction had ended early. The savepoint is then gone, and the server skips `rollback`. So each
+/// statement of `clean_up` is sent in its own message, where its failure does not skip the others. An XA transaction
+/// passes `xa end` and `xa rollback` there, for example.
 pub(super) async fn undo_with(
     mut transaction: Transaction<'static, MySql>,
     rollback: &str,

@@ -1,14 +1,17 @@
 //! Gives the store's statements the session settings that they rely on, and restores the session afterwards.
 //!
-//! The store may work on a connection of the application, which has to return to its pool unchanged. So a message
-//! usually saves the session's settings first, and restores them last. MariaDB can also apply settings to just one
-//! statement. In both forms, the settings are these:
+//! The store may borrow a connection from the application, whose settings can be anything. It needs these:
 //!
-//! * Foreign key checks are on, because the foreign key deletes a record's receipts.
-//! * The wait for a row lock is short, because a locked row must not delay the other calls of its batch.
-//! * The wait for a table lock and the statement time are limited, to end statements that the store no longer waits
-//!   for. Otherwise, while a backup locks all tables, for example, each call would leave a thread on the server, up to
-//!   `max_connections`.
+//! * Foreign key checks are on, because deleting a key's row has to cascade to the rows that depend on it.
+//! * The wait for a row lock is one second. Many requests share a transaction, and one locked row delays them all.
+//! * The wait for a table lock and the time of a statement are limited. Suppose that a backup locks all tables. Each
+//!   call times out in the store, but its thread would keep waiting on the server, until `max_connections` is reached.
+//!
+//! The connection has to return to its pool unchanged. So [`apply_during`] makes a message (a text with several
+//! statements) save the old values in session variables first, and restore them last. MariaDB also has a cheaper way
+//! for a single statement, [`statement_prefix`].
+//!
+//! A new setting has to be added in three places: [`apply_before`], [`RESTORE`] and [`statement_prefix`].
 
 use std::time::Duration;
 
@@ -17,7 +20,7 @@ use super::{
     protocol::{Message, TAG},
 };
 
-/// Ends a `select` to override the session's `sql_select_limit`, which would hide records and receipts.
+/// Ends a `select` with the largest possible limit. That overrides the session's `sql_select_limit`, which hides rows.
 pub(super) const NO_LIMIT: &str = "limit 18446744073709551615";
 
 /// How much longer the server waits than the store, so that the store times out first.
@@ -54,6 +57,8 @@ pub(super) fn apply_during(message: Message, timeouts: Timeouts) -> Message {
 /// releases a transaction's locks if its commit never comes, because the process is stopped or the network is gone.
 ///
 /// Only MariaDB executes the comment that starts with `/*M!`. MySQL has no `max_statement_time`.
+///
+/// This has to stay one statement, because `Table::transact` skips a fixed number of replies.
 pub(super) fn apply_before(message: Message, timeouts: Timeouts) -> Message {
     let Timeouts { table_lock_seconds, statement_seconds } = timeouts;
     let apply = format!(
@@ -68,7 +73,7 @@ pub(super) fn apply_before(message: Message, timeouts: Timeouts) -> Message {
          /*M!100600 , @tower_idempotency_statement = @@session.max_statement_time, \
          session max_statement_time = {statement_seconds} */"
     );
-    message.preceded_by(&apply).using_store_settings()
+    message.preceded_by(&apply).restoring_settings_on_error()
 }
 
 /// Restores the settings that [`apply_before`] has saved.
@@ -80,7 +85,7 @@ pub(super) const RESTORE: &str = "set session wait_timeout = @tower_idempotency_
 
 /// Ends a message with [`RESTORE`].
 pub(super) fn restore_after(message: Message) -> Message {
-    message.followed_by(RESTORE).using_store_settings()
+    message.followed_by(RESTORE).restoring_settings_on_error()
 }
 
 /// Returns the prefix that applies the store's settings to one statement, or `None` on MySQL, which has no such syntax.
@@ -92,8 +97,9 @@ pub(super) fn statement_prefix(product: Product, timeouts: Timeouts) -> Option<S
         return None;
     };
 
-    // Snapshot isolation would reject the completion in a handler's transaction, because a lease renewal has changed
-    // the record after the transaction's first read.
+    // The store may write a key's row at the end of a handler's transaction. Meanwhile, it has kept updating that row
+    // on another connection, to show that the handler is alive. Snapshot isolation would reject the write, because the
+    // row has changed since the transaction's first read.
     let without_snapshot = if has_snapshot_isolation { "innodb_snapshot_isolation = off, " } else { "" };
     let Timeouts { table_lock_seconds, statement_seconds } = timeouts;
     Some(format!(

@@ -1,8 +1,13 @@
-//! Lets concurrent callers share one check of the database.
+//! Lets concurrent callers share one yes-or-no query to the database.
 //!
-//! `receipts` checks in this way whether the store may read the receipts table, which each release needs to know. A
-//! check runs in its own task, and outlives a caller that times out. Separate checks would therefore pile up in an
-//! outage, and then occupy the application's pool.
+//! The store uses this to ask whether its user may read a certain table, which many requests can need to know at once.
+//! The query runs in its own task, and so outlives a caller that times out. If each caller started one, the queries
+//! would pile up during an outage, and then occupy the application's pool. So a caller joins the query that is running.
+//! A result is not cached: the next caller after it starts a new query.
+//!
+//! There is one exception. A store starts on the Tokio runtime that first calls it. Once a second runtime calls, as
+//! with the workers of actix-web, the store *moves* to a dedicated thread for good. [`Home`] tracks that. A query from
+//! before the move runs on the first runtime, which may be blocked, so later callers do not join it.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -18,9 +23,9 @@ type ResultReceiver = watch::Receiver<Option<CheckResult>>;
 /// A check that runs only once at a time, and gives its result to all callers that wait for it.
 #[derive(Debug, Default)]
 pub(super) struct SharedCheck {
-    /// The latest check that was started before the store moved to its [thread](crate::store::home).
+    /// The latest check that was started before the store moved.
     before_move: Mutex<Option<ResultReceiver>>,
-    /// The latest check since that move. Callers do not join an earlier check, because its runtime may be blocked.
+    /// The latest check that was started since the store moved.
     after_move: Mutex<Option<ResultReceiver>>,
 }
 
@@ -31,7 +36,8 @@ impl SharedCheck {
         home: &Home,
         check: impl Future<Output = CheckResult> + Send + 'static,
     ) -> CheckResult {
-        // A caller holds no lock while it waits, because its runtime may block.
+        // `subscribe` releases its lock before this waits. Otherwise a caller whose runtime blocks would stall the
+        // rest.
         let mut receiver = self.subscribe(home, check);
         match receiver.wait_for(Option::is_some).await.as_deref() {
             Ok(Some(result)) => result.clone(),
@@ -41,12 +47,13 @@ impl SharedCheck {
 
     /// Returns a receiver for the running check, after starting `check` if none was running.
     fn subscribe(&self, home: &Home, check: impl Future<Output = CheckResult> + Send + 'static) -> ResultReceiver {
+        // This call also moves the store if the caller is on a second runtime.
         let has_moved = home.note_caller();
         let latest = if has_moved { &self.after_move } else { &self.before_move };
         let mut latest = latest.lock().unwrap_or_else(PoisonError::into_inner);
 
         if let Some(receiver) = latest.as_ref() {
-            // `has_changed` fails once the channel has closed.
+            // The task drops the sender when it ends, and `has_changed` fails from then on.
             let is_running = receiver.has_changed().is_ok();
             if is_running {
                 return receiver.clone();

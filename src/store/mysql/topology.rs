@@ -1,7 +1,11 @@
-//! Warns about MySQL-compatible servers and clusters whose locks do not cover all writers.
+//! Warns at startup about MySQL-compatible servers and clusters on which a request could run twice.
 //!
-//! The store relies on the server's locks to give each record one owner. Without them, two instances can both claim a
-//! key, and run its request twice. The store's `check` calls this module.
+//! If two requests have the same idempotency key, both try to insert its row, and the server's locks let only one
+//! succeed. In a cluster with several writable nodes, such as Galera, a lock applies to one node only. Two instances
+//! that use different nodes could then both run the request. Products that only speak MySQL's protocol are not
+//! supported, and get a warning too.
+//!
+//! `MySqlStore::check` calls this module.
 
 use super::{
     dialect::Table,
@@ -32,7 +36,7 @@ impl Table {
     pub(super) async fn warn_of_topology(&self) -> Result<(), StoreError> {
         let mut session = self.acquire().await?;
         // The transaction is explicit, so that none stays open in a session without `autocommit`.
-        let message = Message::plain(format!("{BEGIN}; {TAG}{SELECT_VERSION}; {SHOW_CLUSTER_VARIABLES}; {COMMIT}"));
+        let message = Message::from_sql(format!("{BEGIN}; {TAG}{SELECT_VERSION}; {SHOW_CLUSTER_VARIABLES}; {COMMIT}"));
         let replies = self.send(&mut session, MAINTENANCE_TIMEOUT, message).await?;
 
         for row in replies.iter().flat_map(|reply| &reply.rows) {
@@ -50,6 +54,7 @@ impl Table {
 fn warning_for(variable: &str, value: &str) -> Option<String> {
     match (variable, value) {
         ("version", version) => product_warning(version),
+        // `wsrep` is the replication interface of Galera.
         ("wsrep_on", "ON") => Some(cluster_warning("Galera")),
         ("group_replication_single_primary_mode", "OFF") => {
             Some(cluster_warning("Group Replication with several primaries"))

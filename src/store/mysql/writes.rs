@@ -1,9 +1,17 @@
-//! Sends the writes of a record's owner: lease renewals, completions and releases.
+//! Sends the writes with which a running request updates its *record*, the row of its idempotency key.
 //!
-//! Each of these statements changes a record only if the record still has the owner's
-//! [fencing token](../../../ARCHITECTURE.md#glossary). The number of changed rows therefore shows whether the write was
-//! applied. `adapter` passes batches to [`write_batch`], and `transaction` uses [`add_write`] to complete a record in a
-//! handler's transaction.
+//! * A *renewal* extends the *lease*, the time for which the request owns the record. It can also save the *step list*,
+//!   the progress of the handler so far, which uses `response_body` until there is a response.
+//! * A *completion* stores the response, which is then kept for its *retention*.
+//! * A *release* deletes the record, so that a retry starts afresh.
+//!
+//! Suppose that a process pauses beyond its lease, and a retry takes the record over. The first process must not
+//! overwrite the retry's work. So each owner has a random *token*, and each statement matches only a row with that
+//! token. If it changes a row, the write is `Applied`, and otherwise it is `Lost`.
+//!
+//! In the SQL, each `?` and `{at}` takes the next value from the function below it. `{at}` means now plus that value.
+//! `purge_at` is the indexed time from which the purge considers a row. It must not be later than `expires_at`, but may
+//! be earlier, so the statements avoid changing it and its index.
 
 use std::{collections::HashSet, iter, sync::LazyLock, time::Duration};
 
@@ -45,7 +53,7 @@ pub(super) async fn write_batch(
     Ok(results)
 }
 
-/// Returns the results of calls that each had their own statement.
+/// Returns the results of calls that each had their own statement. The replies are in the order of the calls.
 fn separate_results(calls: &[Call], replies: &[Reply]) -> Vec<WriteResult> {
     let mut results = Vec::with_capacity(calls.len());
     for index in 0..calls.len() {
@@ -66,7 +74,8 @@ fn shared_results(calls: &[Call], replies: &[Reply]) -> Vec<WriteResult> {
 
 /// Reads the records of the completions that count as lost, and corrects their results.
 ///
-/// A completion also changes no row if an earlier try of the same call has already completed the record.
+/// Such a completion has succeeded if its record is completed and has its token. That happens if another call of a
+/// shared statement was the one that failed, or if the call was resent after the reply to its first try was lost.
 async fn recheck_lost_completions(table: &Table, session: &mut Session, calls: &[Call], results: &mut [WriteResult]) {
     let mut lost_calls = Vec::new();
     let mut lost_results = Vec::new();
@@ -113,6 +122,8 @@ fn add_writes(mut message: Message, calls: &[Call]) -> Message {
 }
 
 /// Adds the statement for one renewal, completion or release.
+///
+/// The text of a completion ends with its `where` clause, because `transaction` appends a further condition.
 pub(super) fn add_write(message: Message, call: &Call) -> Message {
     match &call.write {
         Write::Renew { token, lease, steps } => add_renewal(message, &call.id, *token, *lease, steps.as_ref()),
@@ -126,10 +137,12 @@ pub(super) fn add_write(message: Message, call: &Call) -> Message {
     }
 }
 
-/// Renews a lease, and moves the record's expiry by the same amount.
+/// Renews a lease, and moves the record's expiry by the same amount. There are two `case` expressions:
 ///
-/// A step list never replaces a newer one, and an empty value leaves the stored list as it is. `purge_at` changes only
-/// if it would be too late, or if the record has yet to be marked for the recovery scan.
+/// * `purge_at` stays if it is at most a year before the value that it would get. Otherwise it is set. That happens if
+///   the time for which the record is kept has changed a lot, or has become shorter.
+/// * `response_body` gets the new step list, unless that is empty or has a lower version than the stored one. A delayed
+///   renewal could otherwise erase newer steps. The test from [`is_late`] has two placeholders.
 static RENEW: LazyLock<String> = LazyLock::new(|| {
     let are_steps_outdated = is_late("?", "response_body", |digits| format!("0x{digits}"));
     format!(
@@ -144,12 +157,13 @@ static RENEW: LazyLock<String> = LazyLock::new(|| {
 
 fn add_renewal(message: Message, id: &RecordId, token: Token, lease: Lease, steps: Option<&StoredResponse>) -> Message {
     let record = PrimaryKey::of(id);
+    // `unsettled` is how long the record is kept after its lease if the request dies.
     let purge_delay = Value::duration(purge_after(lease.unsettled));
     let steps: &[u8] = match steps {
         Some(steps) => steps.as_encoded(),
         None => &[],
     };
-    // The version is at the start of a step list, so the whole list has to be sent only once.
+    // The test of the version needs only the start of the list, so the whole list is sent just once.
     let start_of_steps = Value::Bytes(&steps[..steps.len().min(version::END)]);
 
     let values = [

@@ -1,10 +1,15 @@
-//! Caches this process's [claims](../../../ARCHITECTURE.md#glossary), so that the [writer](super::writer) can complete
-//! their records with a cheap script or none.
+//! Remembers what this process has written for each new idempotency key, which makes it cheaper to store the response.
 //!
-//! `SET … IFEQ` replaces a record only if the record still has the expected text. A new claim determines that text, and
-//! the server has the same text until the next write. If the text differs, the server replaces nothing, and the store
-//! falls back to the general script. So a stale or missing entry costs a round trip or a script, but never changes the
-//! result.
+//! A request first *claims* its key: it creates a Redis string with its own random *token*. Later it *completes* the
+//! key: it replaces that string with the response, but only if it is still the owner. In general, that takes a Lua
+//! script that parses the string.
+//!
+//! But most strings are not touched in between, so their exact text follows from the [`Claim`]. With that text, one
+//! `SET key new IFEQ old` is enough. If the text differs after all, the server changes nothing, and the
+//! [writer](super::writer) falls back to the general script. So a stale or missing entry costs time, but never changes
+//! a result.
+//!
+//! Older servers lack `IFEQ`, and get a short script that does the same. The cache also tracks which of the two to use.
 
 use std::{
     collections::HashMap,
@@ -16,7 +21,8 @@ use std::{
 
 use crate::store::{Claim, Token};
 
-/// The number of claims at which the cache is cleared. Claims that end without a write stay cached until then.
+/// The number of claims at which the cache is emptied. Without a limit, requests that end without a further write would
+/// leave their entries forever.
 const MAX_CLAIMS: usize = 16_384;
 
 /// After a server has rejected `IFEQ`, one of this many completions tries it again, because a failover may have led to
@@ -27,7 +33,14 @@ const PROBE_INTERVAL: u32 = 1000;
 #[derive(Debug, Default)]
 pub(super) struct ClaimCache {
     claims: Mutex<HashMap<Token, Claim>>,
-    /// Counts the completions down to the next one that tries `IFEQ`. It stays at 0 until the server rejects `IFEQ`.
+    /// Decides whether the next completion uses `IFEQ`:
+    ///
+    /// * 0: yes, because the server has not rejected it.
+    /// * 1: yes, as a *probe* of a server that has rejected it. The countdown then starts again.
+    /// * More: no, and the countdown goes down by one.
+    ///
+    /// Concurrent updates may overwrite each other. That only changes which of two correct commands is tried first, so
+    /// `Relaxed` loads and stores are enough.
     probe_countdown: AtomicU32,
 }
 
@@ -56,7 +69,7 @@ impl ClaimCache {
     }
 
     /// Chooses the command for a completion, and counts that completion towards the next try of `IFEQ`.
-    pub(super) fn next_completion(&self) -> CompleteWith {
+    pub(super) fn choose_and_count_completion(&self) -> CompleteWith {
         match self.probe_countdown.load(Relaxed) {
             0 => CompleteWith::Ifeq,
             // This completion is the probe. The others keep using the script until the server has accepted it.
@@ -72,12 +85,12 @@ impl ClaimCache {
     }
 
     /// Makes all further completions use `IFEQ`.
-    pub(super) fn note_ifeq_accepted(&self) {
+    pub(super) fn enable_ifeq(&self) {
         self.probe_countdown.store(0, Relaxed);
     }
 
     /// Makes completions use the script until the next probe.
-    pub(super) fn note_ifeq_rejected(&self) {
+    pub(super) fn suspend_ifeq(&self) {
         self.probe_countdown.store(PROBE_INTERVAL, Relaxed);
     }
 
@@ -94,23 +107,23 @@ mod tests {
     #[test]
     fn after_a_refusal_one_completion_of_a_thousand_tries_again() {
         let claims = ClaimCache::default();
-        assert_eq!(claims.next_completion(), CompleteWith::Ifeq);
-        assert_eq!(claims.next_completion(), CompleteWith::Ifeq);
+        assert_eq!(claims.choose_and_count_completion(), CompleteWith::Ifeq);
+        assert_eq!(claims.choose_and_count_completion(), CompleteWith::Ifeq);
 
-        claims.note_ifeq_rejected();
+        claims.suspend_ifeq();
         for _ in 0..2 {
             let mut tries = 0;
             for _ in 0..PROBE_INTERVAL {
-                if claims.next_completion() == CompleteWith::Ifeq {
+                if claims.choose_and_count_completion() == CompleteWith::Ifeq {
                     tries += 1;
                 }
             }
             assert_eq!(tries, 1);
         }
 
-        claims.note_ifeq_accepted();
-        assert_eq!(claims.next_completion(), CompleteWith::Ifeq);
-        assert_eq!(claims.next_completion(), CompleteWith::Ifeq);
+        claims.enable_ifeq();
+        assert_eq!(claims.choose_and_count_completion(), CompleteWith::Ifeq);
+        assert_eq!(claims.choose_and_count_completion(), CompleteWith::Ifeq);
     }
 
     #[test]

@@ -1,7 +1,11 @@
-//! Opens and closes the connections of the driver, redis-rs.
+//! Small helpers around the connections of redis-rs, the driver.
 //!
-//! A [`ManagedRedis`](super::ManagedRedis) wraps a [`ServerOrCluster`], and replaces it when necessary. The store
-//! cannot replace a connection that the application has supplied, so [`quit`] makes that connection reconnect.
+//! [`ServerOrCluster`] and [`open_server`] serve [`ManagedRedis`](super::ManagedRedis), which opens a new connection
+//! whenever its old one fails.
+//!
+//! [`is_read_only`] and [`quit`] deal with a failover, after which the old primary is a replica. It rejects writes, but
+//! keeps its connections open, so the driver sees no reason to reconnect. The store cannot replace a connection that
+//! the application has supplied, so it asks the server to close it.
 
 use std::time::Duration;
 
@@ -50,7 +54,8 @@ pub(super) async fn open_server(address: ConnectionInfo) -> RedisResult<Multiple
     let tcp_settings = address
         .tcp_settings()
         .clone()
-        // After an unresponsive connection is closed, the OS must not deliver its buffered writes after newer ones.
+        // The store resends the writes of a connection that stops responding, and closes it. Without this setting, the
+        // OS could still deliver the old writes later, after newer ones.
         .set_linger_time(Duration::ZERO)
         // Otherwise a command waits until the one before it is acknowledged, which takes up to a whole round trip.
         .set_nodelay(true);
@@ -60,9 +65,9 @@ pub(super) async fn open_server(address: ConnectionInfo) -> RedisResult<Multiple
     client.get_multiplexed_async_connection_with_config(&config).await
 }
 
-/// Closes the connection to a demoted primary, which the server would keep open.
+/// Asks the server to close the connection. Errors are ignored, because the connection may be closed already.
 ///
-/// The next connection resolves the host name again, and so finds the new primary.
+/// The driver's next connection resolves the host name again, and so finds the new primary.
 pub(super) async fn quit(connection: &mut impl RedisConnection) {
     let _ = timeout(QUIT_TIMEOUT, connection.req_packed_command(&redis::cmd("QUIT"))).await;
 }

@@ -1,11 +1,17 @@
-//! Reads a server's reply to `INFO`.
+//! Reads a server's version, role and eviction policy from its reply to `INFO`, which has lines such as these:
 //!
-//! The [startup check](super::check) and the [guard against eviction](super::eviction) learn a server's version, role
-//! and settings from that reply. Hosted services and proxies may omit any field, or reject the command.
+//! ```text
+//! redis_version:7.2.4
+//! role:master
+//! maxmemory_policy:noeviction
+//! ```
+//!
+//! The [startup check](super::check) and the [guard against eviction](super::eviction) decide from these whether the
+//! store can use the server. Hosted services and proxies may omit any field, or reject the command.
 
 use redis::RedisError;
 
-/// The major and minor number of the oldest version that supports `SET … NX GET`.
+/// The major and minor number of the oldest version that supports `SET … NX GET`, with which the store creates a key.
 const OLDEST_VERSION: (u32, u32) = (7, 0);
 
 /// The error codes with which Redis fails every command, so that they say nothing about `INFO` itself.
@@ -57,6 +63,8 @@ impl Info<'_> {
     }
 
     /// Returns the `maxmemory-policy` if the server evicts keys when its memory is full.
+    ///
+    /// `None` does not prove that the server keeps its keys, so callers also ask [`hides_policy`](Self::hides_policy).
     pub(super) fn evicting_policy(&self) -> Option<&str> {
         let policy = self.field("maxmemory_policy")?;
         let evicts = !policy.is_empty() && policy != "noeviction";
@@ -72,6 +80,8 @@ impl Info<'_> {
 }
 
 /// Returns whether the server or its proxy has rejected `INFO` in particular, as opposed to having an outage.
+///
+/// An error without a code does not come from the server, as when the connection is lost, and counts as an outage.
 pub(super) fn rejects_info(error: &RedisError) -> bool {
     error.code().is_some_and(|code| !OUTAGE_CODES.contains(&code))
 }

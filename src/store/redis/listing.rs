@@ -1,8 +1,14 @@
-//! Implements [`Inspect`] for Redis, which serves the [recovery scan](../../../ARCHITECTURE.md#glossary) and operators.
+//! Lists the store's *records*, the Redis strings that each hold the state of one idempotency key.
 //!
-//! For each page of a listing, a [scan](super::scan) finds the Redis keys, and this module reads their records. Each
-//! record is read with its own command, because hosted services reject a script that does not name its keys, and a
-//! cluster rejects one whose keys are in several slots.
+//! Operators list records, and so does the *recovery scan*, a background task that looks for requests that died
+//! halfway. For each page, a [scan](super::scan) finds the Redis keys, and this module reads a summary of each record.
+//!
+//! A summary needs the *head* (the fixed fields at the start of the string), the string's length and its TTL. The
+//! response behind the head is not read. The TTL of an unfinished record shows whether its request is still alive, so
+//! the head and the TTL have to belong to the same moment. A script reads them atomically.
+//!
+//! Each record has its own command, because hosted services reject a script that does not name its keys, and a cluster
+//! rejects one whose keys are in several slots.
 
 use std::time::Duration;
 
@@ -50,8 +56,9 @@ impl<C: RedisConnection> Inspect for RedisStore<C> {
         Ok(page)
     }
 
-    fn keep_abandoned<'a>(&'a self, id: &'a RecordId, token: Token, unsettled: Duration) -> Option<Keeping<'a>> {
-        let command = scripts::keep(&self.redis_key(id), token, unsettled);
+    /// Sets how long the record of a request that has died is kept, counted from the time when its ownership ran out.
+    fn keep_abandoned<'a>(&'a self, id: &'a RecordId, token: Token, kept_for: Duration) -> Option<Keeping<'a>> {
+        let command = scripts::keep(&self.redis_key(id), token, kept_for);
         Some(Box::pin(self.writer.write_unbatched(id, command)))
     }
 }
@@ -66,7 +73,7 @@ impl<C: RedisConnection> RedisStore<C> {
             match result {
                 Ok(Some(listed)) => page.add(filter, summarize(id, &listed).map(Some))?,
                 Ok(None) => {}
-                Err(error) if is_foreign_key(&error, filter) => {}
+                Err(error) if belongs_to_other_application(&error, filter) => {}
                 Err(error) => return Err(store_error(error)),
             }
         }
@@ -77,8 +84,8 @@ impl<C: RedisConnection> RedisStore<C> {
     async fn read_record(&self, filter: &Filter, id: &RecordId) -> RedisResult<Option<ListedRecord>> {
         let key = self.redis_key(id);
 
-        // Nearly all records are completed, and some services bill each command, also within a script. So one command
-        // rules them out, instead of the script's three.
+        // Nearly all records are completed, and this listing does not want them. Some hosted services charge for each
+        // command, also within a script. So one command rules those records out, instead of the script's three.
         if filter.excludes_completed() {
             let head = self.read_head(&key).await?;
             if Head::parse(&head).is_ok_and(|head| head.is_completed()) {
@@ -86,10 +93,10 @@ impl<C: RedisConnection> RedisStore<C> {
             }
         }
 
-        // The lease follows from the text and the TTL together, so one script reads both.
         match self.query(&scripts::summary(&key)).await {
             Ok(reply) => scripts::parse_summary(reply),
-            // The recovery scan has no use for a record that it may not write.
+            // An operator may have read access only, which is not enough for a script. The recovery scan gets no such
+            // fallback, because it could not finish the work of a record that it may not write.
             Err(error) if error.code() == Some("NOPERM") && !filter.for_recovery => {
                 self.read_without_script(&key).await
             }
@@ -108,7 +115,8 @@ impl<C: RedisConnection> RedisStore<C> {
             };
             let ttl_millis = from_redis_value(self.query(&Cmd::pttl(key)).await?)?;
 
-            // These commands are not atomic, so the TTL belongs to a record only if its text has not changed meanwhile.
+            // These commands are not atomic. If the record was rewritten between them, the TTL may belong to its new
+            // text, so start again. A value that is not a record is reported as damaged, whatever its TTL is.
             let is_record = Head::parse(&head).is_ok();
             if is_record && self.read_head(key).await? != head {
                 continue;
@@ -127,15 +135,16 @@ impl<C: RedisConnection> RedisStore<C> {
     }
 }
 
-/// Returns whether the error of a read shows that its Redis key belongs to another application.
-fn is_foreign_key(error: &RedisError, filter: &Filter) -> bool {
+/// Returns whether the error of a read shows that its Redis key belongs to another application with the same prefix.
+fn belongs_to_other_application(error: &RedisError, filter: &Filter) -> bool {
     match error.code() {
         // Every record is a string.
         Some("WRONGTYPE") => true,
         Some("NOPERM") => {
-            // If the command itself is denied, skipping the keys would make the listing look empty.
+            // `NOPERM` can be about the key or about the command, and only the message for a key says "to access". A
+            // denied command fails for every key, so skipping those would make the listing look empty.
             let is_key_denied = error.detail().is_some_and(|detail| detail.contains("to access"));
-            // The records of a scope that the caller has named are never another application's.
+            // If the caller has asked for one user's or tenant's records (a scope), a denied key is one of those.
             is_key_denied && filter.wanted_scope().is_none()
         }
         _ => false,
@@ -146,7 +155,7 @@ fn is_foreign_key(error: &RedisError, filter: &Filter) -> bool {
 fn summarize(id: &RecordId, listed: &ListedRecord) -> Result<Summary, StoreError> {
     let head = Head::parse(&listed.head)?;
     let phase = match head.state {
-        HeadState::Started { unsettled } => Phase::of(&record::lease_state(unsettled, listed.ttl_millis)?),
+        HeadState::Started { kept_for } => Phase::of(&record::lease_state(kept_for, listed.ttl_millis)?),
         HeadState::Completed { status } => {
             let Ok(status) = StatusCode::from_bytes(status.as_bytes()) else {
                 return Err(StoreError::damaged("the record's status cannot be read"));
@@ -158,6 +167,7 @@ fn summarize(id: &RecordId, listed: &ListedRecord) -> Result<Summary, StoreError
 
     let mut summary = Summary::new(Some(id.scope().clone()), id.key().clone(), head.attempt, phase, expires_in);
     summary.token = Some(head.token);
+    // What follows the head of an unfinished record is its handler's saved progress, the steps.
     summary.steps_len = listed.len.checked_sub(STEPS_START as u64);
     Ok(summary)
 }

@@ -1,11 +1,21 @@
-//! A connection that reconnects if it breaks, stops responding or reaches a demoted primary.
+//! A Redis connection that replaces itself when it can no longer be used.
 //!
-//! A [`ManagedRedis`] sends each call on its current [`Link`], which is one connection of the driver. The result of a
-//! call, or the lack of one, shows whether that link has to be replaced. All calls that need a new link share one
-//! attempt to open it.
+//! redis-rs reconnects after a socket has closed. But if a host vanishes, the socket just falls silent, and after a
+//! failover, it still leads to the old primary. So a [`ManagedRedis`] sends each call on its current [`Link`], which is
+//! one redis-rs connection, and watches what happens:
 //!
-//! This module never resends a command. A call whose connection was replaced fails as if the connection had broken, and
-//! the store decides whether to resend it.
+//! | what happens                       | the link                               | the call                  |
+//! | ---------------------------------- | -------------------------------------- | ------------------------- |
+//! | one server fails, or is read-only  | is dropped; the next call opens one    | fails                     |
+//! | a cluster's link has an I/O error  | is used until a new one is open        | fails                     |
+//! | no reply arrives for 500 ms        | is used until a new one is open        | follows its [`OnSilence`] |
+//! | Sentinel names another primary     | is *outdated*; the next call opens one | fails, even with a reply  |
+//!
+//! All calls that need a new link share one attempt to open it. This module never resends a command. It reports a
+//! broken connection, and the store decides whether to resend.
+//!
+//! A socket is driven by the Tokio runtime that opened it, and stalls if that runtime blocks. So once a second runtime
+//! calls, as with the workers of actix-web, links are opened on a dedicated thread, the *store thread*.
 
 use std::{
     fmt, io, mem,
@@ -36,7 +46,9 @@ const SILENCE_LIMIT: Duration = Duration::from_millis(500);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The timeout of a command. A layer's store timeout is shorter, and the store sets a pipeline's timeout itself.
+/// The timeout of a single command. It is a last resort, because the middleware gives up on a store call earlier.
+///
+/// Pipelines get no timeout here. They may contain a `WAIT` of any length, so their senders set one.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The shortest time between two attempts to connect.
@@ -66,7 +78,8 @@ pub struct ManagedRedis {
 /// Opens links. A [`ManagedRedis`] shares its connector with the separate connections that are made from it.
 struct Connector {
     open: Box<dyn Fn() -> BoxFuture<'static, RedisResult<ServerOrCluster>> + Send + Sync>,
-    /// Increases when the sentinels name another primary, or none. That outdates all links that were opened earlier.
+    /// A counter that `sentinel` increases when the sentinels name another primary, or none. A link is outdated if it
+    /// was opened under a lower value. Without Sentinel, the value never changes.
     generation: Arc<AtomicU64>,
     /// Selects the runtime that opens links, and therefore drives their sockets.
     home: Home,
@@ -216,18 +229,20 @@ impl ManagedRedis {
     {
         let link = self.get_or_open_link().await?;
 
-        // The call ends with its reply, or earlier if its link falls silent and the call may be interrupted.
+        // The guard sends a `PING` only if this future is dropped during the `select`.
         let ping_on_drop = PingOnDrop { managed: self, link: &link };
+        // The call ends with its reply, or earlier if its link falls silent and the call may be interrupted.
         let interruption = self.watch_for_silence(&link).map(Err);
         let (result, _) = select(pin!(request(link.connection.clone())), pin!(interruption)).await.factor_first();
         ping_on_drop.disarm();
 
-        // An old primary may still acknowledge a write, which the failover then discards.
+        // If the primary has changed during the call, even a success cannot be trusted. The old primary may still
+        // acknowledge a write, and then discard it when it becomes a replica.
         if !self.is_up_to_date(&link) {
             return Err(aborted("the primary is being replaced"));
         }
         match &result {
-            Ok(_) => link.note_reply(),
+            Ok(_) => link.increment_reply_count(),
             Err(error) => self.handle_failed_call(&link, error),
         }
         result
@@ -238,8 +253,8 @@ impl ManagedRedis {
         loop {
             let attempt = {
                 let mut state = self.lock_state();
-                // Once a second runtime calls, start afresh on the store thread. The old link is driven by the first
-                // runtime, which may be blocked.
+                // The call to `home` registers this runtime, and returns true once a second one has called. The old
+                // link and attempt depend on the first runtime, which may be blocked, so both are discarded.
                 if !state.is_on_store_thread && self.connector.home.note_caller() {
                     *state = LinkState { is_on_store_thread: true, ..LinkState::default() };
                 }
@@ -281,6 +296,7 @@ impl ManagedRedis {
                 // Another call has already replaced the link.
                 None => true,
             };
+            // If the old link has replied while the new one was opened, the server was only slow, so keep waiting.
             let is_still_silent = link.reply_count() == earlier_replies;
             if is_replaced && is_still_silent && on_silence == OnSilence::Interrupt {
                 return aborted("the connection stopped responding");
@@ -317,7 +333,8 @@ impl ManagedRedis {
 
     /// Returns the attempt to open a link that is in progress, or else starts one.
     fn start_or_join_attempt(&self, state: &mut LinkState) -> ConnectAttempt {
-        // An attempt that has ended is still in the state if its task panicked or lost its runtime.
+        // `peek` is `None` while the attempt has no result. A task normally removes its own attempt from the state, but
+        // not if it has panicked or its runtime has shut down. Such an attempt must not be joined again.
         if let Some(attempt) = &state.attempt
             && attempt.peek().is_none()
         {
@@ -337,7 +354,8 @@ impl ManagedRedis {
                 managed.connector.log_if_login_rejected(error);
             }
 
-            // If the store has moved to its thread meanwhile, the state is no longer that of this attempt.
+            // If the store has moved to its thread meanwhile, the state was reset, and may hold a newer attempt or
+            // link. This task must not overwrite those.
             let mut state = managed.lock_state();
             if state.is_on_store_thread == was_on_store_thread {
                 state.attempt = None;
@@ -377,6 +395,7 @@ impl Connector {
             // A pool may return a dead connection. A user without the `PING` privilege still gets a reply.
             let reply = server.req_packed_command(&redis::cmd("PING")).await?;
             check_usable(&reply)?;
+            // An application's `open` may have left the driver's short timeout on. This module has its own timeouts.
             server.set_response_timeout(Duration::MAX);
         }
 
@@ -410,7 +429,7 @@ impl Link {
     }
 
     /// Counts a reply as a sign of life, except in a cluster, where one node's reply says nothing about the others.
-    fn note_reply(&self) {
+    fn increment_reply_count(&self) {
         if !self.is_cluster() {
             self.reply_count.fetch_add(1, SeqCst);
         }
@@ -419,7 +438,8 @@ impl Link {
 
 /// Sends a `PING` in place of a call that is dropped before its reply arrives.
 ///
-/// Otherwise callers with a short timeout would never wait long enough to detect an unresponsive connection.
+/// Only a waiting call detects silence. If all callers gave up after 200 ms, for example, none would reach
+/// [`SILENCE_LIMIT`], and a dead link would stay forever. The `PING` waits long enough, in its own task.
 struct PingOnDrop<'a> {
     managed: &'a ManagedRedis,
     link: &'a Arc<Link>,
@@ -457,6 +477,8 @@ impl Drop for PingOnDrop<'_> {
 /// Fails if a reply shows that the connection must be replaced.
 ///
 /// `READONLY` is reported as a lost connection, so that the store resends the call on a new one.
+///
+/// [`is_from_replica`] recognizes that error by the words "read only replica", so the message must keep them.
 fn check_usable(reply: &Value) -> RedisResult<()> {
     match reply {
         Value::ServerError(error) if error.code() == "READONLY" => Err(aborted("the server is a read only replica")),

@@ -1,9 +1,11 @@
 //! Works around a Valkey bug that stalls commands sent during a `WAIT`.
 //!
-//! If the end of a command arrives while an earlier `WAIT` blocks the connection, Valkey 9.1 does not process the
-//! command until more bytes arrive (valkey-io/valkey#4531). The last writes of a burst would get no reply. So while a
-//! write's reply is late, the [writer](super::writer) sends no-op commands, called nudges. It repeats them, because a
-//! nudge that arrives during the `WAIT` has no effect.
+//! The store can follow its writes with a `WAIT`, which blocks the connection until replicas have confirmed them. If
+//! the end of another command arrives during that time, Valkey 9.1 does not process the command until more bytes arrive
+//! (valkey-io/valkey#4531). The last writes of a burst would therefore get no reply.
+//!
+//! So while a reply is late, the store sends those bytes itself, as a command that does nothing: a *nudge*. It repeats
+//! the nudge, because one that arrives during the `WAIT` has no effect.
 
 use std::{pin::pin, time::Duration};
 
@@ -39,6 +41,7 @@ pub(super) async fn nudge_while_waiting<T>(
         }
     };
 
+    // `nudge_forever` never ends, so the output is always that of `reply`.
     let (output, _) = select(pin!(reply), pin!(nudge_forever)).await.factor_first();
     output
 }

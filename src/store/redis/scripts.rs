@@ -1,12 +1,34 @@
 //! The Lua scripts that read and write records, each followed by the function that builds its command.
 //!
-//! Each script is one atomic operation on the record in `KEYS[1]`, whose format [`record`] describes. Upper-case words
-//! such as `OWNER` and `STEPS` are placeholders, which [`expand`] lists and replaces.
+//! A *record* is the Redis string in `KEYS[1]`, which holds the state of one idempotency key. A write has to test the
+//! record and change it in one atomic operation, which takes a script. The scripts find the fields by position:
 //!
-//! Each write after the claim compares the start of the record with its first argument, and so checks the state and the
-//! [fencing token](../../../ARCHITECTURE.md#glossary) at once. Those that use `SET` have the flag `allow-oom`, because
-//! after a successful claim, no later write may fail for lack of memory. `SET` rejects a TTL of 0, so a script that is
-//! given that TTL deletes the record instead.
+//! ```text
+//! 1 STARTED <token> <fingerprint> <attempt> <unsettled>[\n<steps>]
+//! 1 COMPLETED <token> <fingerprint> <attempt> <status>\n<response>
+//!             |------------ owner ----------|
+//! ```
+//!
+//! * The *token* is the random ID of the request that owns the record. Most scripts get the expected state and token as
+//!   `ARGV[1]`, and reply with 0 unless the record starts with that text. So a request that was replaced changes
+//!   nothing.
+//! * The *lease* is the time for which the request owns a started record, and `unsettled` is the milliseconds for which
+//!   the record is kept after that. The TTL is their sum. Once it has fallen to `unsettled`, the record is *abandoned*.
+//! * The *steps* are the handler's saved progress.
+//!
+//! Upper-case words in a script are placeholders, which [`expand`] replaces wherever they occur. The main ones are:
+//!
+//! | placeholder                                 | value                                                     |
+//! | ------------------------------------------- | --------------------------------------------------------- |
+//! | `STARTED`, `COMPLETED`                      | the text before the token; with `#`, its length           |
+//! | `TOKEN`, `OWNER`                            | the length of the token, and of the whole owner           |
+//! | `STEPS`                                     | the length of a started record without its steps          |
+//! | `TOKEN_END`, `STARTED_END`, `COMPLETED_END` | the offset of the last byte of the token, or of the owner |
+//! | `CONFIRM`                                   | the Lua code in [`CONFIRM`]                               |
+//!
+//! `SET` rejects a TTL of 0, so a script that is given that TTL deletes the record instead. A full server may refuse a
+//! new key, but must not refuse the response of a request that has already run. So the later scripts that use `SET`
+//! have the flag `allow-oom`.
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -18,12 +40,17 @@ use crate::{
     store::{Claim, Fenced, Lease, StoreError, Token},
 };
 
-/// Claims a record that does not exist, or takes over an abandoned record that has the token to replace.
+/// Makes a request the owner of a record, if it may have it. `ARGV[1]` is the new record, and `ARGV[2]` its TTL.
 ///
-/// A takeover increments the attempt number, which is the last ten digits of the owner, and keeps the steps.
+/// | the stored record                         | the script                         | reply            |
+/// | ----------------------------------------- | ---------------------------------- | ---------------- |
+/// | does not exist                            | writes the new record              | 1                |
+/// | is completed                              | changes nothing                    | its text         |
+/// | is abandoned, with the token in `ARGV[3]` | takes it over, and keeps its steps | the new attempt  |
+/// | is any other started record               | leaves it as it is                 | its text and TTL |
 ///
-/// Replies with the attempt number if the claim is acquired. Otherwise replies with the text of a completed record, or
-/// with the text of a started record and its TTL. [`record::parse`] reads both forms.
+/// A takeover increments the attempt number, which is the last ten digits of the owner. If the record already has the
+/// new token, an earlier try of this call has written it, and the script runs [`CONFIRM`].
 static CLAIM: Script = Script::new(
     r"
 local key = KEYS[1]
@@ -83,7 +110,8 @@ pub(super) fn lookup(key: &str) -> Cmd {
 
 /// Renews the lease of a started record, and replaces its steps. [`parse_fenced`] reads the reply.
 ///
-/// The stored steps stay if they have a higher [`version`], so that a write that arrives late erases nothing.
+/// The stored steps stay if `ARGV[4]` is empty. They also stay if they have a higher [`version`] than the new ones,
+/// because a delayed renewal would otherwise erase newer progress. A version is the bytes `MARK` followed by digits.
 static RENEW: Script = Script::new(
     r"#!lua flags=allow-oom
 local key = KEYS[1]
@@ -114,7 +142,7 @@ pub(super) fn renew(key: &str, token: Token, lease: Lease, steps: Option<&Stored
 
     let mut command = RENEW.command(key, sent_as, new_steps.len());
     command.arg(record::started_prefix(token)); // ARGV[1]
-    command.arg(record::unsettled_field(lease.unsettled)); // ARGV[2]
+    command.arg(record::kept_for_field(lease.unsettled)); // ARGV[2]
     command.arg(record::ttl_millis(lease)); // ARGV[3]
     command.arg(new_steps); // ARGV[4]
     command
@@ -126,6 +154,8 @@ pub(super) fn renew(key: &str, token: Token, lease: Lease, steps: Option<&Stored
 ///   takes a fifth less time, because Lua does not copy the response. The reply is 1, or nil if the record differs.
 /// * [`complete`] passes only the token and the response, and [`parse_fenced`] reads the reply. A record that this
 ///   token has already completed counts as a success, because the reply to an earlier try may have been lost.
+///
+/// The first branch of the script is the first way. A whole started record has `STEPS` bytes, and a prefix is shorter.
 static COMPLETE: Script = Script::new(
     r"#!lua flags=allow-oom
 local key = KEYS[1]
@@ -184,7 +214,8 @@ return 1
 );
 
 pub(super) fn release(key: &str, token: Token) -> Cmd {
-    // A release is never resent, so it cannot rely on the server's script cache.
+    // If a server lacks a script, other writes are resent with its text. A release is never resent, so it always has
+    // it.
     let mut command = RELEASE.command(key, SentAs::Text, 0);
     command.arg(record::started_prefix(token)); // ARGV[1]
     command
@@ -248,7 +279,7 @@ pub(super) fn amend(key: &str, token: Token, new_token: Token, response: &Stored
 
 /// Changes how long an abandoned record is kept after its lease. [`parse_fenced`] reads the reply.
 ///
-/// The TTL changes by the same amount, so the end of the lease does not move.
+/// `since` is the time since the lease ended. The new TTL is the new duration minus `since`, so that end does not move.
 static KEEP: Script = Script::new(
     r"#!lua flags=allow-oom
 local record = redis.call('GET', KEYS[1])
@@ -262,10 +293,10 @@ return 1
 ",
 );
 
-pub(super) fn keep(key: &str, token: Token, unsettled: Duration) -> Cmd {
+pub(super) fn keep(key: &str, token: Token, kept_for: Duration) -> Cmd {
     let mut command = KEEP.command(key, SentAs::Text, 0);
     command.arg(record::started_prefix(token)); // ARGV[1]
-    command.arg(record::unsettled_field(unsettled)); // ARGV[2]
+    command.arg(record::kept_for_field(kept_for)); // ARGV[2]
     command
 }
 
@@ -364,9 +395,11 @@ pub(super) fn empty_command(extra_len: usize) -> Cmd {
     Cmd::with_capacity(USUAL_ARGUMENTS, FIXED_BYTES + extra_len)
 }
 
-/// Writes the same expiry again, so that a following `WAIT` has a write to wait for.
+/// Sets the key's expiry to the value that it already has, so that a following `WAIT` has a write to wait for.
 ///
-/// A script runs this when it finds that an earlier try of the same call has already written the record.
+/// Suppose that a write succeeds, its connection breaks, and it is resent on a new one. The script then has nothing to
+/// change. But `WAIT` covers only the writes of its own connection, so it would succeed before any replica has the
+/// record.
 const CONFIRM: &str = r"
 local expires = redis.call('PEXPIRETIME', key)
 if expires >= 0 then redis.call('PEXPIREAT', key, expires) end
@@ -380,7 +413,8 @@ if expires >= 0 then redis.call('PEXPIREAT', key, expires) end
 fn expand(template: &str) -> Expanded {
     let escaped_mark: String = version::MARK.iter().map(|byte| format!(r"\{byte}")).collect();
 
-    // A placeholder has to come before any other that is a part of its name.
+    // These are replaced in order, as plain text. So a name has to come before any name that it contains: `TOKEN_END`
+    // before `TOKEN`, and `#STARTED` before `STARTED`.
     let placeholders = [
         ("CONFIRM", CONFIRM.trim().to_owned()),
         // The range of the version in new steps, which start with a line break, for `string.sub`.

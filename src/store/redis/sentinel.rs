@@ -1,11 +1,16 @@
-//! Follows the primary that Redis Sentinel reports.
+//! Keeps a connection pointed at the primary that Redis Sentinel reports.
 //!
-//! It is not enough to query the sentinels when a connection breaks. After a failover, the old primary can accept
-//! writes for many seconds before it becomes a replica and discards them. So the store polls each sentinel, and calls
-//! wait while any sentinel is promoting a replica.
+//! It is not enough to ask the sentinels when a connection breaks. After a failover, the old primary can accept writes
+//! for many seconds, and then discards them when it becomes a replica. The store would forget those requests, and their
+//! retries would run again. So it polls each sentinel all the time:
 //!
-//! [`follow`] starts one polling task for each sentinel. Their reports elect a primary in [`votes`], and each change of
-//! that result outdates the connections of the returned [`ManagedRedis`].
+//! ```text
+//! one polling task for each sentinel --reports--> Votes --elected primary--> open_primary --> ManagedRedis
+//! ```
+//!
+//! [`votes`] elects the primary from the reports. It elects none while a replica is being promoted, and calls then
+//! wait. Each change of the result increases a counter, the *generation*. The [`ManagedRedis`] watches that counter,
+//! stops using its connection, and calls [`open_primary`] for a new one.
 
 use std::{
     collections::HashMap,
@@ -30,7 +35,10 @@ mod votes;
 
 use votes::{Address, PollResult, Report, Votes};
 
-/// A sentinel advances a failover by one state about this often, and two states come before the promotion.
+/// The pause between two polls of a sentinel.
+///
+/// A sentinel advances a failover by one state about this often, and two states come before the promotion. So a poll
+/// should see the failover before there are two primaries.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -43,6 +51,7 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(4);
 
 const NO_AGREEMENT: &str = "a failover is under way, or the sentinels name different primaries";
 
+/// The error if the elected primary is unreachable, and so are all sentinels that have named it.
 const ONLY_REMEMBERED: &str = "the newest primary and the sentinels that reported it are unreachable; \
     if they are permanently gone, send SENTINEL REMOVE and SENTINEL MONITOR to the other sentinels";
 
@@ -55,7 +64,9 @@ struct Election {
 }
 
 impl Election {
-    /// Changes the votes, and outdates the connections if the primary changes as a result.
+    /// Changes the votes, and increases the generation if the primary changes as a result.
+    ///
+    /// Both happen under the channel's lock, so whoever sees the new primary also sees the new generation.
     fn modify(&self, modify: impl FnOnce(&mut Votes)) {
         self.votes.send_modify(|votes| {
             let old_primary = votes.primary().cloned();
@@ -87,10 +98,12 @@ pub(super) async fn follow(sentinels: Vec<ConnectionInfo>, primary: ConnectionIn
 
     let election = Election::default();
     election.modify(|votes| votes.update(first_reports.into_iter().map(poll_result).enumerate()));
-    // The tasks poll for as long as a receiver exists, so this one has to be created before them.
+    // The tasks stop once the channel has no receiver. So this one is created before them, and lives in `open`, which
+    // the returned connection owns.
     let votes = election.votes.subscribe();
 
-    // Poll on the store thread, because this runtime may block or shut down while other runtimes use the store.
+    // Poll on the crate's dedicated thread, because the caller's runtime may block or shut down while other runtimes
+    // still use the store.
     let StoreThread(runtime) = StoreThread::get();
     for (index, sentinel) in sentinels.into_iter().enumerate() {
         runtime.spawn(keep_polling(index, sentinel, name.clone(), election.clone()));
@@ -123,6 +136,7 @@ async fn fetch_report(sentinel: &mut ManagedRedis, name: &str) -> RedisResult<Re
     let (fields, address): (HashMap<String, String>, Address) = replies?;
     let field = |name: &str| fields.get(name).map_or("", String::as_str);
 
+    // A sentinel *vouches* for its server if all three of these conditions hold.
     let is_primary = field("role-reported") == "master";
     // Further flags mark a server that is down, disconnected or being replaced.
     let is_healthy = field("flags") == "master";
@@ -165,16 +179,18 @@ async fn open_primary(
         return open_server(info).await;
     }
 
-    // Only unreachable sentinels have named this primary, so an error has to tell the operator how to overrule them.
+    // The election remembers the reports of sentinels that have stopped replying, and only such sentinels have named
+    // this primary. If they are gone for good, the store is stuck, so an error has to say how to overrule them.
     let mut connection = match timeout(AGREEMENT_TIMEOUT, open_server(info)).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return Err((ErrorKind::Io, ONLY_REMEMBERED, error.to_string()).into()),
         Err(_elapsed) => return Err((ErrorKind::Io, ONLY_REMEMBERED).into()),
     };
-    // Reachable sentinels undo a failover that they never heard of, so check the role. If that changes the primary,
-    // this connection is outdated before it is used.
+    // The remaining sentinels never heard of that failover, and may have undone it by making this server a replica
+    // again. Its votes are then dropped. If that changes the primary, the generation increases, and the caller discards
+    // this connection unused.
     if is_replica(&mut connection).await {
-        election.modify(|votes| votes.demote(&primary));
+        election.modify(|votes| votes.record_replica(&primary));
     }
     Ok(connection)
 }

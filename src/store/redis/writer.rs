@@ -1,15 +1,29 @@
-//! Sends writes to Redis, waits for replicas if necessary, and turns the replies into results.
+//! Builds the Redis command for each write, sends it, and waits for replicas if the store is configured to.
 //!
-//! The batcher passes each [claim](../../../ARCHITECTURE.md#glossary), renewal, completion and release to the
-//! [`Writer`]. Where possible, a claim or a completion is first tried with a plain `SET`. If that is not enough, the
-//! call fails with [`Retry::Resend`], and the batcher sends it once more, this time as one of the [`scripts`].
+//! Each write concerns a *record*, the Redis string of one idempotency key. A *claim* creates the record with the
+//! random *token* of its request. A *renewal* extends that request's time, a *completion* stores its response, and a
+//! *release* deletes the record. The last three apply only if the record still has the token, and report that as
+//! [`Fenced`].
 //!
-//! If the store waits for replicas, one `WAIT` follows each batch. `WAIT` covers only the writes of its own connection
-//! and blocks later commands on it, so the writer then has a separate connection.
+//! Scripts are slower than `SET`, so a write first tries the cheapest command that usually works. If that is not
+//! enough, the write fails with [`Retry::Resend`]. The caller, the batcher, then sends it once more, with `is_resent`
+//! set:
+//!
+//! | write      | first try                                 | second try                     |
+//! | ---------- | ----------------------------------------- | ------------------------------ |
+//! | claim      | `SET … NX GET`, or the script by its hash | the script's full text         |
+//! | renewal    | the script by its hash                    | the script's full text         |
+//! | completion | `SET … IFEQ`, or a script by its hash     | the general script's full text |
+//! | release    | the script's full text                    | none                           |
+//!
+//! If the store waits for replicas, a `WAIT` follows the writes in the same pipeline, because it covers only the writes
+//! of its own connection. It also blocks that connection, so the writer then has one to itself.
+//!
+//! [`replies`] turns the server's replies into results.
 
 use std::{slice, sync::Arc, time::Duration};
 
-use redis::{Cmd, ErrorKind, Pipeline, RedisError, RedisResult, ServerErrorKind, Value};
+use redis::{Cmd, Pipeline, RedisError, RedisResult, Value};
 use tokio::{sync::Mutex, time::timeout};
 
 use super::{
@@ -25,13 +39,15 @@ use super::{
 use crate::{
     response::StoredResponse,
     store::{
-        Claim, Claimed, Fenced, RecordId, StoreError, Token,
-        batch::{Backend, Batching, Call, SendMode, Write, WriteResult, Written},
+        Claim, Fenced, RecordId, StoreError, Token,
+        batch::{Backend, Batching, Call, SendMode, Write, WriteResult},
         diagnosed,
         error::Retry,
         home::Home,
     },
 };
+
+mod replies;
 
 /// The timeout of a pipeline, in addition to the wait for replicas.
 const PIPELINE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,8 +61,10 @@ pub(super) struct Writer<C> {
     pub(super) is_cluster: bool,
     /// Set by `wait_for_replicas`.
     pub(super) wait: Option<Wait>,
-    /// Selects the runtime on which the store uses its connections.
+    /// Selects the Tokio runtime on which the connections are used. That is a dedicated thread if several runtimes
+    /// call.
     pub(super) home: Arc<Home>,
+    /// The claims whose records are unchanged since this process created them. `SET … IFEQ` needs their exact text.
     claim_cache: Arc<ClaimCache>,
     /// Locked while the connection to a demoted primary is being closed.
     quitting: Arc<Mutex<()>>,
@@ -70,9 +88,10 @@ struct Replies {
 impl<C: RedisConnection> Backend for Writer<C> {
     type Session = C;
 
-    /// The connection already pipelines waiting calls, so batches would only add latency. A `WAIT` is worth a batch,
-    /// because it blocks the connection. A cluster never batches, because a slow node must not delay calls to other
-    /// nodes.
+    /// Batches writes only if they wait for the replicas of a single server.
+    ///
+    /// They then share one `WAIT`, which blocks the connection. Without it, a batch would only add latency, because the
+    /// connection already pipelines concurrent calls. In a cluster, a slow node would delay the writes to other nodes.
     fn batching(&self) -> Batching {
         if self.is_cluster || self.wait.is_none() { Batching::Off } else { Batching::Mixed }
     }
@@ -90,7 +109,7 @@ impl<C: RedisConnection> Backend for Writer<C> {
             [] => return Ok(Vec::new()),
             [call] if self.wait.is_none() => self.send_one(connection, call).await?,
             [first, ..] => {
-                let commands = calls.iter().map(|call| self.command(call)).collect();
+                let commands = calls.iter().map(|call| self.prepare_command(call)).collect();
                 // Boxed, so that the future of a single call stays small.
                 Box::pin(self.send_pipeline(connection, &first.id, commands, on_silence(calls))).await?
             }
@@ -98,7 +117,7 @@ impl<C: RedisConnection> Backend for Writer<C> {
         self.quit_if_demoted(connection, &replies.values).await;
 
         let Replies { values, replicas } = replies;
-        Ok(calls.iter().zip(values).map(|(call, reply)| self.write_result(call, reply, replicas)).collect())
+        Ok(calls.iter().zip(values).map(|(call, reply)| self.handle_reply(call, reply, replicas)).collect())
     }
 }
 
@@ -118,20 +137,20 @@ impl<C: RedisConnection> Writer<C> {
     }
 
     /// Returns the command for a call. Any write after a claim also removes that claim from the [`ClaimCache`].
-    fn command(&self, call: &Call) -> Cmd {
+    fn prepare_command(&self, call: &Call) -> Cmd {
         let key = record::redis_key(&self.prefix, &call.id);
         // The first try may have failed because the server has not cached the script.
         let sent_as = if call.is_resent { SentAs::Text } else { SentAs::Hash };
 
         match &call.write {
-            Write::Claim(claim) if self.claims_with_set(call, claim) => claim_with_set(&key, claim),
+            Write::Claim(claim) if self.is_sent_as_set(call, claim) => claim_with_set(&key, claim),
             Write::Claim(claim) => scripts::claim(&key, claim, sent_as),
             Write::Renew { token, lease, steps } => {
                 self.claim_cache.remove(*token);
                 scripts::renew(&key, *token, *lease, steps.as_ref(), sent_as)
             }
             Write::Complete { token, response, retention } => {
-                self.completion_command(&key, *token, response, *retention, sent_as)
+                self.prepare_completion(&key, *token, response, *retention, sent_as)
             }
             Write::Release(token) => {
                 self.claim_cache.remove(*token);
@@ -140,15 +159,19 @@ impl<C: RedisConnection> Writer<C> {
         }
     }
 
-    /// Returns whether a claim is sent as a plain `SET`, which is enough if its record is new or completed.
-    fn claims_with_set(&self, call: &Call, claim: &Claim) -> bool {
+    /// Returns whether a claim is sent as a `SET`, which is enough if its record is new or completed.
+    ///
+    /// The script is needed to take over another request's record, and for a TTL of 0, which `SET` rejects. It is also
+    /// needed before a `WAIT`, because a `SET` that finds its own earlier write gives `WAIT` nothing to wait for.
+    ///
+    /// The reply is interpreted by calling this again, so the result must depend on nothing that changes in between.
+    fn is_sent_as_set(&self, call: &Call, claim: &Claim) -> bool {
         let is_takeover = claim.replaces.is_some();
-        // `SET` rejects a TTL of 0.
         !call.is_resent && !is_takeover && self.wait.is_none() && record::ttl_millis(claim.lease) > 0
     }
 
     /// Returns the cheapest command that can complete a record.
-    fn completion_command(
+    fn prepare_completion(
         &self,
         key: &str,
         token: Token,
@@ -159,12 +182,12 @@ impl<C: RedisConnection> Writer<C> {
         let ttl_millis = record::millis(retention);
 
         // The cheaper commands need the record's whole text, which follows from its claim. They cannot delete the
-        // record, as a TTL of 0 requires.
+        // record, as a TTL of 0 requires. The claim leaves the cache here, so a second try uses the general script.
         if let Some(claim) = self.claim_cache.remove(token)
             && ttl_millis > 0
         {
             let started_text = record::started_text(&claim);
-            return match self.claim_cache.next_completion() {
+            return match self.claim_cache.choose_and_count_completion() {
                 CompleteWith::Ifeq => complete_with_set(key, &started_text, response, ttl_millis),
                 CompleteWith::Script => scripts::complete_if_equal(key, &started_text, response, ttl_millis, sent_as),
             };
@@ -177,7 +200,7 @@ impl<C: RedisConnection> Writer<C> {
 impl<C: RedisConnection> Writer<C> {
     /// Sends one call, and does not wait for replicas.
     async fn send_one(&self, connection: &mut C, call: &Call) -> Result<Replies, StoreError> {
-        let command = self.command(call);
+        let command = self.prepare_command(call);
         let sending = on_silence(slice::from_ref(call)).scope(connection.req_packed_command(&command));
         match sending.await {
             Ok(reply) => Ok(Replies { values: vec![reply.extract_error()], replicas: 0 }),
@@ -261,6 +284,8 @@ impl<C: RedisConnection> Writer<C> {
     }
 
     /// Closes the connection to a single server if one of its replies shows that it has become a replica.
+    ///
+    /// That happens after a failover. The next connection resolves the host name again, and so finds the new primary.
     async fn quit_if_demoted(&self, connection: &mut C, replies: &[RedisResult<Value>]) {
         if !self.is_cluster && replies.iter().any(|reply| reply.as_ref().is_err_and(is_read_only)) {
             // One `QUIT` is enough for all calls on the connection, and a second could close the next connection.
@@ -268,113 +293,6 @@ impl<C: RedisConnection> Writer<C> {
                 Box::pin(quit(connection)).await;
             }
         }
-    }
-}
-
-// Reading replies. In these methods, `replicas` is the number of replicas that have confirmed the write.
-impl<C: RedisConnection> Writer<C> {
-    /// Converts the server's reply to a call into the call's result.
-    fn write_result(&self, call: &Call, reply: RedisResult<Value>, replicas: u32) -> WriteResult {
-        let reply = match reply {
-            Ok(reply) => reply,
-            Err(error) => return Err(self.write_error(call, error)),
-        };
-
-        match &call.write {
-            Write::Claim(claim) => self.claim_result(call, claim, reply, replicas).map(Written::Claimed),
-            Write::Renew { .. } => self.fenced_result(&reply, replicas).map(Written::Fenced),
-            Write::Complete { .. } => self.completion_result(&reply, replicas).map(Written::Fenced),
-            // A release needs no replicas. If one misses it, the key is only blocked for the rest of its lease.
-            Write::Release(_) => scripts::parse_fenced(&reply).map(Written::Fenced),
-        }
-    }
-
-    /// Converts the server's error for a call, and asks for a resend if a script's full text may succeed instead.
-    fn write_error(&self, call: &Call, error: RedisError) -> StoreError {
-        // The server did nothing, because a restart, a flush or a failover has emptied its script cache.
-        if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript) {
-            return store_error(error).with_retry(Retry::Resend);
-        }
-
-        match &call.write {
-            // A server that is out of memory rejects `SET` even if the record exists. The script can still return it.
-            Write::Claim(claim) if self.claims_with_set(call, claim) && error.code() == Some("OOM") => needs_script(),
-            // The server or a proxy does not support `IFEQ`, or the server is out of memory.
-            Write::Complete { .. } => {
-                if error.code() == Some("ERR") {
-                    self.claim_cache.note_ifeq_rejected();
-                }
-                store_error(error).with_retry(Retry::Resend)
-            }
-            _ => store_error(error),
-        }
-    }
-
-    /// Reads the reply to a claim, and caches the claim if it has created its record.
-    fn claim_result(&self, call: &Call, claim: &Claim, reply: Value, replicas: u32) -> Result<Claimed, StoreError> {
-        match reply {
-            // `SET` has found no record, and has created it.
-            Value::Nil => {
-                self.claim_cache.insert(claim);
-                Ok(Claimed::Acquired { attempt: 1 })
-            }
-            // The script has created the record, or taken it over.
-            Value::Int(attempt) => {
-                let attempt = u32::try_from(attempt).map_err(StoreError::unavailable)?;
-                if attempt == 1 {
-                    self.claim_cache.insert(claim);
-                }
-                self.ensure_replicated(replicas)?;
-                Ok(Claimed::Acquired { attempt })
-            }
-            // `SET` has found a started record. Its lease follows from the key's TTL, which only the script returns.
-            Value::BulkString(text) if self.claims_with_set(call, claim) && record::is_started(&text) => {
-                Err(needs_script())
-            }
-            existing => {
-                let record = record::parse(existing)?;
-                // An earlier try of this claim has written the record, so the engine will run the work.
-                if record.token == claim.token {
-                    self.ensure_replicated(replicas)?;
-                }
-                Ok(Claimed::Existing(record))
-            }
-        }
-    }
-
-    /// Reads the reply to any of the commands that complete a record.
-    fn completion_result(&self, reply: &Value, replicas: u32) -> Result<Fenced, StoreError> {
-        match reply {
-            // `SET … IFEQ` has replaced the record.
-            Value::Okay => {
-                self.claim_cache.note_ifeq_accepted();
-                self.ensure_replicated(replicas)?;
-                Ok(Fenced::Applied)
-            }
-            // The record's text is not that of the cached claim, but the record may still have this fencing token.
-            Value::Nil => Err(needs_script()),
-            _ => self.fenced_result(reply, replicas),
-        }
-    }
-
-    /// Reads the reply of a script that checks the fencing token. A write that was applied has to be replicated.
-    fn fenced_result(&self, reply: &Value, replicas: u32) -> Result<Fenced, StoreError> {
-        let fenced = scripts::parse_fenced(reply)?;
-        if fenced == Fenced::Applied {
-            self.ensure_replicated(replicas)?;
-        }
-        Ok(fenced)
-    }
-
-    /// Fails if fewer replicas have confirmed a write than the store waits for.
-    fn ensure_replicated(&self, replicas: u32) -> Result<(), StoreError> {
-        if let Some(Wait { replicas: wanted, timeout }) = self.wait
-            && replicas < wanted
-        {
-            let message = format!("{replicas} of {wanted} replicas confirmed the write within {timeout:?}");
-            return Err(StoreError::unavailable(diagnosed(message)));
-        }
-        Ok(())
     }
 }
 
@@ -408,11 +326,6 @@ fn parse_wait_reply(reply: RedisResult<Value>) -> Result<u32, StoreError> {
         Ok(_) => Err(StoreError::unavailable("WAIT replied with something other than a number")),
         Err(error) => Err(StoreError::unavailable(error)),
     }
-}
-
-/// Returns the error that makes the batcher resend a call, which then uses the general script for its write.
-fn needs_script() -> StoreError {
-    StoreError::unavailable("the write needs a script").with_retry(Retry::Resend)
 }
 
 /// Converts the error of a connection. A call whose connection broke is sent once more.

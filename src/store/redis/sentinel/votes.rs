@@ -1,12 +1,25 @@
-//! Decides which server is the primary when sentinels disagree.
+//! Decides which Redis server is the primary when the sentinels disagree.
 //!
-//! The [polling tasks](super) enter each sentinel's latest report into [`Votes`], which uses no clock and no network.
-//! A report has an *epoch*, which increases with each failover. The highest epoch wins, even if its sentinel no longer
-//! replies. Otherwise a sentinel that has missed a failover would send the store back to the old primary, which lacks
-//! the newest keys.
+//! A wrong choice leads to a server that lacks the newest idempotency keys, so retries would run again. The [polling
+//! tasks](super) enter each sentinel's latest report into [`Votes`], which uses no clock and no network. There are
+//! three rules:
 //!
-//! However, a sentinel's epoch *restarts* at 0 when it gets a new `SENTINEL MONITOR` command or loses its
-//! configuration. So an epoch counts only until a report shows that it is outdated. A vote's [`Standing`] tracks that.
+//! 1. A report names a server and an *epoch*, which increases with each failover. The highest epoch wins, even if its
+//!    sentinel no longer replies. Otherwise a sentinel that has missed a failover would lead back to the old primary.
+//! 2. A sentinel's epoch *restarts* at 0 when an operator sends it a new `SENTINEL MONITOR`, or when it loses its
+//!    configuration. If no reachable sentinel contradicts it, it overrules the unreachable ones, despite their epochs.
+//! 3. There is no primary while a replica is being promoted, or while the order of two reports cannot be determined.
+//!
+//! ```text
+//! sentinel 0    sentinel 1    primary
+//! A, epoch 0    A, epoch 0    A
+//! A, epoch 0    B, epoch 1    B         a failover, which sentinel 0 has missed
+//! A, epoch 0    no reply      B         the last report of sentinel 1 still counts (rule 1)
+//! C, epoch 0    no reply      C         an operator has pointed sentinel 0 at C (rule 2)
+//! ```
+//!
+//! A sentinel *vouches* for its server if it can reach that server, and has seen it act as a primary. The *rivals* of a
+//! report are the reachable sentinels that name another server, unless they were overruled.
 
 use std::collections::BTreeMap;
 
@@ -35,6 +48,8 @@ pub(super) struct Report {
     /// Whether the sentinel can reach the named server, and that server has reported that it is a primary.
     pub(super) vouches: bool,
     /// For how long the sentinel has seen the named server in the role of a primary, if it does.
+    ///
+    /// This starts again at 0 after `SENTINEL MONITOR`, which reveals a restart that changes neither epoch nor server.
     pub(super) role_age_millis: Option<u64>,
 }
 
@@ -58,6 +73,15 @@ struct Vote {
 }
 
 /// How far the epoch of a sentinel can be compared with those of the others.
+///
+/// ```text
+/// New               -> Trusted      it would not outvote a rival that vouches, or its epoch rises
+/// any               -> Restarted    its next report shows a restart (see `Vote::standing_after`)
+/// Restarted         -> Trusted      its restart is accepted and has the highest epoch, or a failover follows
+/// any, unreachable  -> Outdated     it contradicts an accepted restart
+/// Outdated          -> Trusted      its epoch rises
+/// any               -> New          no vote counts after a server has turned out to be a replica
+/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
     /// The sentinel's history is unknown, so its epoch may date from before a restart. It cannot elect a primary yet.
@@ -95,7 +119,7 @@ impl Votes {
     }
 
     /// Records that a server is a replica, which overrules the unreachable sentinels that named it as the primary.
-    pub(super) fn demote(&mut self, address: &Address) {
+    pub(super) fn record_replica(&mut self, address: &Address) {
         self.by_sentinel.retain(|_, vote| vote.is_reachable || !vote.names(address));
 
         // If only outdated and new votes are left, they have to count again, or no primary could be elected.
@@ -114,7 +138,8 @@ impl Votes {
             None => Standing::New,
         };
 
-        // A failover is newer than every restart seen so far, so those restarts must not outdate it.
+        // A trusted sentinel with a new highest epoch has seen a failover, which is newer than all restarts so far. If
+        // this sentinel falls silent later, those restarts must not overrule it. So they lose their special standing.
         let has_highest_epoch = self.by_sentinel.values().all(|vote| vote.report.epoch < report.epoch);
         let is_failover = standing == Standing::Trusted && has_highest_epoch;
         if is_failover {
@@ -144,6 +169,9 @@ impl Votes {
     }
 
     /// Brings the standings up to date with the votes, and then the primary.
+    ///
+    /// The order matters, because each step uses the standings that the one before has left. `self.primary` is assigned
+    /// last, so all three steps still see the previous primary.
     fn reelect(&mut self) {
         self.trust_newcomers();
         self.accept_restart();
@@ -151,6 +179,9 @@ impl Votes {
     }
 
     /// Trusts each new, reachable sentinel, unless it would outvote one that vouches for another server.
+    ///
+    /// Such a sentinel may have been down since before the others restarted, so its high epoch proves nothing. All
+    /// sentinels are judged first and changed afterwards, because the judgement borrows all votes.
     fn trust_newcomers(&mut self) {
         let mut undisputed = Vec::new();
         for (index, vote) in &self.by_sentinel {
@@ -186,8 +217,9 @@ impl Votes {
             }
         }
 
-        // While a reachable sentinel still has a higher epoch from before the restart, the restart may have to outdate
-        // it later. So a restarted sentinel becomes an ordinary one only if it has the highest epoch.
+        // A reachable sentinel may still name the same server with a higher epoch from before the restart. If it falls
+        // silent later, the restart has to overrule it then. So a sentinel stays `Restarted` until its epoch is
+        // highest.
         let highest_epoch = self.leading_vote().map(|vote| vote.report.epoch);
         for vote in self.by_sentinel.values_mut() {
             let has_highest_epoch = Some(vote.report.epoch) == highest_epoch;
@@ -220,13 +252,16 @@ impl Votes {
             return false;
         }
 
-        // Either this sentinel is from before a restart, or the others have missed a failover. The store cannot tell.
+        // A sentinel with an unknown history names another server. Either its report is from before a restart, or the
+        // others have missed a failover, and the store cannot tell which. It blocks calls if it vouches for its server.
+        // A higher epoch alone is weaker evidence: it prevents a primary from being elected, but does not unseat one.
         if vote.standing == Standing::New && !vote.names(&leader.address) {
             let may_be_newer = self.primary.is_none() && vote.report.epoch > leader.epoch;
             return vote.report.vouches || may_be_newer;
         }
 
-        // The leader's server is being replaced, and will discard the writes that it accepts from now on.
+        // A promotion in the leader's epoch is replacing the leader's server, which will discard the writes that it
+        // accepts from now on. A promotion in another epoch concerns another configuration.
         vote.report.is_promoting && vote.report.epoch == leader.epoch
     }
 
@@ -237,6 +272,7 @@ impl Votes {
         let counts = |vote: &&Vote| matches!(vote.standing, Standing::Trusted | Standing::Restarted);
         self.by_sentinel.values().filter(counts).max_by_key(|vote| {
             let names_current_primary = self.primary() == Some(&vote.report.address);
+            // Tuples compare from left to right, and `true` is greater than `false`.
             (vote.report.epoch, names_current_primary, vote.is_reachable)
         })
     }
@@ -292,7 +328,7 @@ mod tests {
         for line in lines {
             let (replies, primary) = line.split_once(" > ").unwrap();
             match replies.strip_prefix("replica ") {
-                Some(server) => votes.demote(&(server.to_owned(), 0)),
+                Some(server) => votes.record_replica(&(server.to_owned(), 0)),
                 None => votes.update(replies.split(", ").map(parse)),
             }
             assert_eq!(votes.primary().map_or("-", |(host, _)| host), primary, "{line}: {votes:?}");
