@@ -1,8 +1,10 @@
 //! Parses server URLs for the stores and the CLI. Not part of the public API.
 
-// `sql` turns the URL of a PostgreSQL or MySQL database into sqlx's connect options. It leaves the query to
-// `parameters`, and the choice of a TLS mode to `tls`. `transport` explains TLS problems that show only when the store
-// connects. Redis needs only `is_unambiguous`.
+// Users paste URLs from their hosting provider, which were often written for another language's driver. `sql` turns
+// such a URL for PostgreSQL or MySQL into sqlx's connect options. It leaves the query to `parameters`, and the choice
+// of a TLS mode to `tls`. `transport` explains TLS problems that show only when the store connects.
+//
+// This file has the one check that Redis needs too: that a malformed URL cannot leak its password into a message.
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 mod parameters;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
@@ -25,6 +27,14 @@ const PARAMETERS_WITH_AT_SIGN: [&str; 8] =
 ///
 /// If it does not, error messages would show the password as part of the host or the database name. For example, an
 /// unescaped `/`, `?` or `#` ends the password before the `@`.
+///
+/// | URL | result |
+/// | --- | --- |
+/// | `postgres://me:secret@host/shop` | `true` |
+/// | `postgres://host/shop?user=me@example.com` | `true`, because this parameter may contain an `@` |
+/// | `postgres://me:12/34@host/shop` | `false`, because a parser sees the host `me` and the port 12 |
+/// | `postgres://me:12?34@host/shop` | `false`, because a parser sees the query `34@host/shop` |
+/// | `mysql://host/shop;password=secret` | `false`, because a parser sees the password in the database name |
 #[must_use]
 pub fn is_unambiguous(url: &str) -> bool {
     let (address, query) = url.split_once('?').unwrap_or((url, ""));

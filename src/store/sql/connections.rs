@@ -1,17 +1,31 @@
-//! The connections that the PostgreSQL and MySQL stores open for themselves.
+//! The database connections that the PostgreSQL and MySQL stores open for themselves.
 //!
-//! A store's table calls [`Connections::acquire`] or one of its variants, and gets a [`Session`]. The connections use
-//! the settings of the application's pool, but are not part of that pool. Otherwise handlers could exhaust the pool,
-//! for example while a table is locked, and lose their [leases](../../../ARCHITECTURE.md#glossary). Six rules apply:
+//! While a handler runs, its store holds a lock on the request's idempotency key. That lock, the *lease*, expires
+//! unless the store renews it. Suppose that the store used the application's pool, and that slow handlers had taken all
+//! of its connections. The renewals would wait, the leases would expire, and a retry could run the same request again.
 //!
-//! 1. The stores on one pool share a fixed number of connections, and the last one is reserved for renewals.
-//! 2. All connections are replaced together, as a [`Generation`]. That happens when one of them breaks or does not
-//!    respond, and when the pool gets new connect options.
-//! 3. A call that cannot get one of these connections quickly borrows a connection from the pool. At the server's
-//!    connection limit, it [waits](application) for an open connection of either kind.
-//! 4. The connections close with the pool, or with the last store.
-//! 5. If the stores [move](crate::store::home) to their dedicated thread, the connections are opened there.
-//! 6. After a write, a connection is [`kept`] out of its pool briefly, which saves a ping.
+//! So the stores have a small pool of their *own*, with the settings of the application's pool. All stores that were
+//! created from one application pool share one [`Connections`], and get a [`Session`] from it for their statements.
+//!
+//! # Where a connection comes from
+//!
+//! 1. A call waits for a permit, of which there is one for each own connection. One permit is reserved for renewals.
+//! 2. It takes an own connection that is idle, or opens a new one. One that has just been used for a write comes first,
+//!    because it needs no ping ([`kept`]).
+//! 3. If that takes too long, the call also tries to *borrow* a connection from the application's pool
+//!    ([`application`]). It uses whichever connection arrives first.
+//!
+//! # When the own connections are replaced
+//!
+//! The own pool is called a [`Generation`], because it is replaced as a whole. To *retire* it means to close it, so
+//! that the next call creates a new one. That happens in three cases:
+//!
+//! * A connection breaks or does not respond.
+//! * The application's pool gets new connect options.
+//! * The stores *move*. A socket works only while the Tokio runtime that opened it is running. So once a second runtime
+//!   calls the stores, they do their work on a dedicated thread for good. [`Home`] tracks that.
+//!
+//! The own connections also close with the application's pool, and with the last store.
 
 use std::{
     any::Any,
@@ -55,7 +69,8 @@ const MAX_LIMIT: u32 = 1000;
 /// How many of the connections only lease renewals may use.
 const RESERVED_FOR_RENEWALS: u32 = 1;
 
-/// How long a call waits for its preferred source of connections before it also tries the other source.
+/// How long a call waits for its preferred pool, the own one or the application's, before it also tries the other. A
+/// waiting call also checks at this interval whether a connection has become idle.
 const FALLBACK_DELAY: Duration = Duration::from_millis(100);
 
 /// How long a call waits before it borrows a connection, once the stores have moved to their thread. A borrowed
@@ -84,12 +99,13 @@ pub(crate) struct Connections<DB: Database> {
     pub(crate) application: Pool<DB>,
     /// The maximum number of the stores' own connections.
     limit: u32,
+    /// Says whether the stores have moved to their dedicated thread.
     pub(crate) home: Home,
     /// The permits that are used until the stores move to their thread.
     permits_before_move: Permits,
     /// The permits that are used after the move, because a blocked runtime may still hold the earlier ones.
     permits_after_move: Permits,
-    /// The stores' own pool. It is created on first use, because a pool needs a runtime.
+    /// The stores' own pool. It is created on first use, because creating a pool needs a runtime.
     generation: Mutex<Option<Arc<Generation<DB>>>>,
     diagnosis: Diagnosis,
 }
@@ -134,6 +150,7 @@ impl<DB: Database> Connections<DB> {
             generation: Mutex::default(),
             diagnosis: Diagnosis::default(),
         });
+        // Nothing else removes the entries of stores that have been dropped.
         registry.retain(|_, entry| entry.strong_count() > 0);
         registry.insert(key, Arc::downgrade(&connections) as _);
         connections
@@ -151,10 +168,10 @@ impl<DB: Database> Connections<DB> {
         self.acquire_untested(Purpose::General).await
     }
 
-    /// Acquires a connection without a ping, so it may have broken while idle.
+    /// Acquires a connection without a ping, so an own connection may have broken while it was idle.
     ///
-    /// Skipping the ping saves a round trip, and a batch that hits a broken connection is resent. The timeout and the
-    /// error come from the application's pool.
+    /// This saves a round trip for callers that resend their statements after a broken connection. Waiting for an own
+    /// connection never fails, so every error, including the timeout, comes from the application's pool.
     pub(crate) async fn acquire_untested(&self, purpose: Purpose) -> Result<Session<DB>, Error> {
         if self.application.is_closed() {
             return Err(Error::PoolClosed);
@@ -164,9 +181,9 @@ impl<DB: Database> Connections<DB> {
             return Box::pin(self.borrow()).await;
         }
 
-        // Both sources race, but the more promising one gets a head start. That is the stores' own pool, unless it has
-        // recently failed to open a connection.
-        let is_exhausted = self.current_generation().is_exhausted();
+        // Both pools race, but the more promising one gets a head start. That is the own pool, unless it is exhausted:
+        // it has no idle connection, and has recently failed to open one.
+        let is_exhausted = self.current_or_new_generation().is_exhausted();
         let own = async {
             if is_exhausted && self.application.num_idle() > 0 {
                 sleep(FALLBACK_DELAY).await;
@@ -184,21 +201,24 @@ impl<DB: Database> Connections<DB> {
 
     /// Acquires one of the stores' own idle connections, without a ping. Never borrows a connection.
     pub(crate) async fn acquire_idle(&self) -> Option<Session<DB>> {
-        if self.application.is_closed() || !self.has_free_permit() || !self.current_generation().has_idle() {
+        if self.application.is_closed() || !self.has_free_permit() || !self.current_or_new_generation().has_idle() {
             return None;
         }
         // The wait is limited, because another call may take the idle connection first.
         timeout(FALLBACK_DELAY, self.acquire_own(Purpose::General)).await.ok()
     }
 
-    /// Returns whether a session may be reused for the next batch, which is not allowed if other calls may be waiting.
+    /// Returns whether the caller may hold on to a session for its next statements, instead of acquiring a new one.
+    ///
+    /// It may not if the connection is the application's, or is outdated. It also may not if all permits are taken,
+    /// because other calls may then be waiting for one.
     pub(crate) fn may_keep(&self, session: &Session<DB>) -> bool {
         !session.is_borrowed() && session.is_current() && self.has_free_permit()
     }
 
     /// Returns whether sqlx logs the statements on the application's connections.
     pub(crate) fn is_application_logged(&self) -> bool {
-        self.current_generation().is_application_logged
+        self.current_or_new_generation().is_application_logged
     }
 
     /// Closes the stores' own connections, so that the next calls open new ones.
@@ -220,20 +240,23 @@ impl<DB: Database> Connections<DB> {
 
         let started_at = Instant::now();
         loop {
-            let generation = self.current_generation();
+            let generation = self.current_or_new_generation();
             if let Some(taken) = generation.take_kept() {
                 return Session::own(taken, generation, permit);
             }
 
-            // At the server's connection limit, sqlx keeps trying to connect even if a connection has become idle. So
-            // the call starts over as soon as there is an idle connection, or the generation is outdated.
+            // If the server allows no more connections, sqlx repeats its login, and ignores connections that become
+            // idle meanwhile. So this future watches the pool during the login. It yields `None` if starting over is
+            // better: a connection has become idle, or the pool is outdated.
             let start_over = async {
                 loop {
                     sleep(FALLBACK_DELAY).await;
 
+                    // This call will be borrowing by the next check. Later calls should not wait that long, so they are
+                    // told to try the application's pool at once.
                     let is_time_to_borrow = started_at.elapsed() + FALLBACK_DELAY >= self.borrow_delay();
                     if is_time_to_borrow {
-                        generation.note_exhausted();
+                        generation.mark_exhausted();
                     }
                     if generation.has_idle() || !generation.is_current() {
                         return None;
@@ -246,7 +269,7 @@ impl<DB: Database> Connections<DB> {
             if let Ok(connection) = acquired {
                 return Session::own(Taken::now(connection), generation, permit);
             }
-            generation.note_exhausted();
+            generation.mark_exhausted();
             sleep(FALLBACK_DELAY).await;
         }
     }
@@ -256,7 +279,7 @@ impl<DB: Database> Connections<DB> {
         let keep_diagnosing = async {
             loop {
                 sleep(DIAGNOSIS_DELAY).await;
-                self.diagnose();
+                self.spawn_test_login();
             }
         };
         race(self.borrow_working(), keep_diagnosing).await.map_err(with_advice)
@@ -267,17 +290,20 @@ impl<DB: Database> Connections<DB> {
         loop {
             let connection = self.acquire_from_application().await?;
 
+            // `to_end` finishes the ping even if this call is cancelled, so a dead connection is still closed.
             let has_pool_pinged = self.application.options().get_test_before_acquire();
             let working = if has_pool_pinged { Some(connection) } else { to_end(ping_or_close(connection)).await };
             if let Some(connection) = working {
-                return Ok(Session::borrowed(connection, self.current_generation()));
+                return Ok(Session::borrowed(connection, self.current_or_new_generation()));
             }
         }
     }
 
-    /// Returns the generation to acquire from, and first replaces it if it is outdated.
-    fn current_generation(&self) -> Arc<Generation<DB>> {
+    /// Returns the own pool. If there is none yet, or if it is outdated, this retires the old one and creates a new
+    /// one.
+    fn current_or_new_generation(&self) -> Arc<Generation<DB>> {
         let mut current = self.generation.lock().unwrap_or_else(PoisonError::into_inner);
+        // If the caller is on a second runtime, this call is what moves the stores.
         let has_moved = self.home.note_caller();
 
         if let Some(generation) = &*current

@@ -1,8 +1,17 @@
-//! Classifies sqlx errors by the codes of PostgreSQL, MySQL and SQLite.
+//! Tells from a sqlx error whether trying again can help, on PostgreSQL, MySQL and SQLite.
 //!
-//! The stores call these functions when they convert a database error into a [`StoreError`], and `TransactionError`
-//! calls [`is_transient`] to decide whether a request may be retried. Whether a store resends one of its own statements
-//! is decided in `retries.rs`.
+//! A handler whose transaction hits a deadlock should answer 503, because the client's retry will probably succeed. One
+//! that has a typo in its SQL should answer 500. [`is_transient`] makes that distinction. Each database reports the
+//! cause in its own way, and this file has a function that reads each kind of code:
+//!
+//! | database | code | example for a conflict |
+//! | --- | --- | --- |
+//! | PostgreSQL | an SQLSTATE of five characters | `40P01` |
+//! | MySQL and MariaDB | an error number, and a less precise SQLSTATE | 1213 |
+//! | SQLite | a numeric result code | 5 |
+//!
+//! The lists here concern a retry of the whole request. Whether a store resends one of its own statements is decided by
+//! other lists, in `retries.rs`.
 
 use std::{error::Error as StdError, fmt, iter};
 
@@ -103,6 +112,7 @@ const TRANSIENT_ON_SQLITE: &[u32] = &[
 /// Returns whether a retry of the whole transaction may succeed. That is the case after a serialization failure, a
 /// deadlock, a lock timeout, a broken or rejected connection, or with an exhausted pool.
 pub(super) fn is_transient(error: &Error) -> bool {
+    // The order matters. MySQL's errors have an SQLSTATE too, and must not be looked up in PostgreSQL's lists below.
     #[cfg(feature = "sqlite")]
     if let Some(code) = sqlite_primary_code(error) {
         return TRANSIENT_ON_SQLITE.contains(&code);
@@ -134,11 +144,13 @@ pub(super) fn is_transient(error: &Error) -> bool {
     )
 }
 
-/// Reclassifies the error of a claim.
+/// Decides whose fault it is that a *claim* has failed, which is the write that reserves an idempotency key for a
+/// request.
 ///
-/// A rejected claim is non-retryable for the client, so only an error about the claim's own scope or key counts as a
-/// rejection. `is_about_values` recognizes those errors. Any other error is retryable, because an operator can fix its
-/// cause, such as a missing partition or a failing trigger.
+/// A store error is either *rejected*, which tells the client not to retry, or *unavailable*, which invites a retry. A
+/// claim counts as rejected only if the database refuses the request's own key or scope (its tenant or user), for
+/// example as too long. `is_about_values` recognizes those errors. An operator can fix any other cause, such as a
+/// missing partition or a failing trigger, so a rejection for such a cause becomes unavailable.
 pub(crate) fn failed_claim(error: StoreError, is_about_values: fn(&Error) -> bool) -> StoreError {
     let Some(database_error) = cause(&error) else { return error };
 

@@ -1,7 +1,10 @@
-//! The format of the records table, and the errors for a table that is missing or has another format.
+//! The format version of a store's table, and the messages for a table that is missing or has another format.
 //!
-//! Each store's `schema.rs` compares the table that it finds with [`FORMAT`] and [`COLUMNS`]. The messages warn against
-//! simply creating a new table, because retries would find no record there, and would run their work again.
+//! The *records table* has a row for each idempotency key, by which a retry is recognized. If that table is missing,
+//! the obvious fix is to create a new one. But a retry of an earlier payment would find no row there, and would pay
+//! again. So the messages here tell the operator to restore the table, and to create one only for a new installation.
+//!
+//! Each store's check of its schema compares the table that it finds with [`FORMAT`] and [`COLUMNS`].
 
 use sqlx::Error;
 
@@ -10,11 +13,15 @@ use super::errors::Explained;
 /// The table's format version, which is saved with the table. In a newer format, the columns may mean something else.
 pub(crate) const FORMAT: i64 = 1;
 
-/// The columns of this format. They identify a table that was copied or restored without its format version.
+/// The columns of this format, which identify a table that was copied or restored without its format version.
+///
+/// The stores compare this text with the names that the database reports. So the names have to stay in alphabetical
+/// order, with one space between them.
 pub(crate) const COLUMNS: &str = "attempt created_at expires_at idempotency_key lease_until purge_at request_hash response_body \
     response_status scope status token updated_at";
 
-/// The advice for a store whose receipts table has disappeared.
+/// The advice for a store whose *receipts table* has disappeared. That optional second table has a row for each
+/// transaction that `Attempt::commit` has committed, so that a retry does not repeat the transaction.
 pub(super) const RECEIPTS_MISSING: &str = "the receipts table is missing. Restore it if you can, because without it, \
     retries of interrupted runs would repeat their commits. Otherwise finish the work of those runs manually before \
     you settle their keys, and then run `migrate_receipts`";
@@ -54,7 +61,7 @@ pub(crate) fn explain_missing_table(store: &str, table: &str, source: Option<Err
     Explained { advice, source }
 }
 
-/// Returns the name of a table without its schema and its quotes.
+/// Returns the name of a table without its schema and its quotes, such as `keys` for `"shop"."keys"`.
 fn bare_name(table: &str) -> &str {
     table.rsplit(['.', '"', '`']).find(|part| !part.is_empty()).unwrap_or(table)
 }

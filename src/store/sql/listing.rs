@@ -1,8 +1,16 @@
-//! Lists a SQL store's records, either in key order or by the `purge_at` index.
+//! Lists the records of a SQL store page by page. A record is the row that the store keeps for one idempotency key.
 //!
-//! Each store implements `Inspect::list` by calling [`list`], and provides the two statements through [`Listing`].
-//! Operators page through the records in key order. The [recovery scan](../../../ARCHITECTURE.md#glossary) also lists
-//! by `purge_at`, because that index finds the [marked](MARKED) records without reading any others.
+//! Each store implements `Inspect::list` by calling [`list`], and provides two statements through [`Listing`]. There
+//! are two kinds of listing, and the filter's [`Part`] chooses between them:
+//!
+//! * **By key.** An operator pages through the records in the order of their scope (the tenant or user) and key. The
+//!   listing can also begin at a given key, or at a random record.
+//! * **By `purge_at`.** This indexed column is the time from which the removal of expired records considers a record.
+//!
+//! The second kind serves the *recovery scan*, a background task that looks for requests which were interrupted, for
+//! example by a crash. Those are a few among millions of completed ones. To make them easy to find, a store *marks* the
+//! record of unfinished work with a `purge_at` that is decades away, in the range [`MARKED`]. Listing that range reads
+//! only the marked records.
 
 use std::{ops::Range, time::Duration};
 
@@ -24,16 +32,18 @@ const MAX_ROWS: usize = 5000;
 /// A random position is chosen among this many neighbouring records, because many records may share a `purge_at`.
 const NEIGHBOURS: usize = 1000;
 
-/// The columns that the statements of a [`Listing`] select. Durations are in microseconds, and null means forever.
+/// The positions of the columns that the statements of a [`Listing`] select. The statements of all three databases have
+/// to change together with this list. Durations are in microseconds, and null means forever.
 mod column {
     pub(super) const SCOPE: usize = 0;
     pub(super) const KEY: usize = 1;
     pub(super) const ATTEMPT: usize = 2;
     pub(super) const STATUS: usize = 3;
     pub(super) const RESPONSE_STATUS: usize = 4;
-    /// The length in bytes of the response, or of the step list if the record is not completed.
+    /// The length in bytes of the response. A record that has none yet keeps its handler's saved progress there.
     pub(super) const BODY_LENGTH: usize = 5;
     pub(super) const AGE: usize = 6;
+    /// The time until the running request's lock on the record, its *lease*, expires. It is negative afterwards.
     pub(super) const LEASE_LEFT: usize = 7;
     pub(super) const EXPIRES_IN: usize = 8;
     pub(super) const TOKEN: usize = 9;
@@ -45,7 +55,7 @@ mod column {
 pub(crate) trait Listing {
     type Row: Columns + Send;
 
-    /// When the store marks a record for the recovery scan.
+    /// Whether a record gets its mark when it is created, or only with the first renewal of its lease.
     const MARKS: Marks = Marks::AtClaim;
 
     /// Reads the records after a position, ordered by scope and key.
@@ -76,7 +86,7 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// Returns the window for the first page of a range.
+    /// Returns the window for the first page of a range. The window starts no later than the range of marked records.
     fn new(range: &Range<Duration>) -> Self {
         let start = range.start.min(MARKED.start);
         Self { start: micros(start).unwrap_or_default(), end: micros(range.end), reached: 0 }
@@ -124,9 +134,11 @@ async fn list_by_purge_at(
     let rows = store.by_purge_at(window, limit as i64).await?;
     let mut page = page_of(&rows, filter, limit)?;
 
-    // The next page begins at this page's last `purge_at`, and not after it, because the index does not order equal
-    // values. If one value fills a whole page, the listing has to move on all the same. The remaining records with that
-    // value are then skipped, and only a full listing finds them.
+    // `page_of` has set a cursor by key, which is replaced here by a `purge_at`.
+    //
+    // Records with an equal `purge_at` have no order. So if this page holds 5, 6, 7, the next one begins at 7 again,
+    // because more records may have that value. But if the page began at 7 and holds 7, 7, 7, it would repeat forever.
+    // The next page then begins at 8, and only a listing by key finds the remaining records with 7.
     if page.next.is_some()
         && let Some(last_row) = rows.last()
     {
@@ -147,8 +159,9 @@ async fn first_cursor(store: &impl Listing, filter: &Filter) -> Result<Option<Cu
 
 /// Returns the cursor after a random record, or `None` if no record was found.
 ///
-/// This picks a random time instead of a random key, because the distribution of keys is unknown, whereas records
-/// arrive spread over time.
+/// Nothing is known about how keys are distributed, but records expire spread over the `retention`, the time for which
+/// they are kept. So this picks a random time within the retention, and then one of the records whose `purge_at`
+/// follows that time.
 async fn random_cursor(store: &impl Listing, random: u64, retention: Duration) -> Result<Option<Cursor>, StoreError> {
     // Each half of the random number serves one choice.
     let random_for_time = (random >> 32) as u32;
@@ -189,7 +202,7 @@ fn cursor_after(row: &impl Columns) -> Result<Cursor, StoreError> {
 fn page_of(rows: &[impl Columns], filter: &Filter, limit: usize) -> Result<Page, StoreError> {
     let mut page = Page::default();
     for row in rows {
-        // Nearly all rows are completed, and the recovery scan does not count them.
+        // The recovery scan has no use for completed records. Nearly all rows are such, so they are not even decoded.
         let is_skipped = filter.for_recovery && row.text(column::STATUS).is_ok_and(|status| status == COMPLETED);
         if !is_skipped {
             page.add(filter, summary(row))?;
@@ -225,7 +238,8 @@ fn summary(row: &impl Columns) -> Result<Option<Summary>, StoreError> {
     Ok(Some(summary.with_age(abs_duration(age))))
 }
 
-/// Reads whether a record is in flight, abandoned or completed.
+/// Reads whether a record is *completed* (it has its response), *in flight* (its lease is running), or *abandoned* (its
+/// lease has expired without a response).
 fn phase(row: &impl Columns) -> Result<Phase, StoreError> {
     let status = row.text(column::STATUS)?;
     let lease_left = row.number(column::LEASE_LEFT)?;

@@ -1,10 +1,11 @@
-//! Keeps a message out of sqlx's statement log on a connection of the application.
+//! Keeps a statement with private data out of sqlx's log, on a connection that belongs to the application.
 //!
-//! The PostgreSQL and MySQL stores end a transaction with one message that has several statements. Such a message can
-//! only be sent as text, which then contains keys and responses. sqlx logs that text, by default as a warning if it is
-//! slow, and logging cannot be turned off on an open connection. So the message is sent under a `tracing` subscriber
-//! that discards everything. That does not work for the `log` crate, whose logger is global, so callers check
-//! [`can_mute`] first.
+//! To save round trips, the PostgreSQL and MySQL stores end a transaction with one message that has several statements.
+//! Such a message cannot have bound parameters, so its text contains idempotency keys and responses. sqlx logs the text
+//! of statements, by default as a warning if they are slow. That cannot be turned off on an open connection.
+//!
+//! So [`muted`] runs the statement under a `tracing` subscriber that discards everything. This does not help if the
+//! application uses the `log` crate instead, whose logger is global. Callers therefore ask [`can_mute`] first.
 
 use std::{future::poll_fn, pin::Pin, sync::LazyLock};
 
@@ -18,6 +19,7 @@ use tracing::{
 /// Returns whether [`muted`] keeps statements out of the log. That is not the case if a logger listens to sqlx without
 /// going through `tracing`.
 pub(crate) fn can_mute() -> bool {
+    // `Error` is the most severe level, so a logger that takes any level from sqlx takes this one.
     let is_logged_anyway = mute(|| log::log_enabled!(target: "sqlx::query", log::Level::Error));
     !is_logged_anyway
 }
@@ -43,7 +45,8 @@ impl<F> Drop for Muted<F> {
 
 /// Calls `work`, and discards the events that it emits.
 pub(crate) fn mute<T>(work: impl FnOnce() -> T) -> T {
-    // Under `Dispatch::none`, the first use of an event would disable that event for the application too.
+    // `tracing` caches for each place in the code whether any subscriber wants its events. If such a place were first
+    // reached under `Dispatch::none`, it would stay disabled for the application too. So this is a real subscriber.
     static DISCARD: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Discard));
 
     // An application without a subscriber must not get one from here. Once any subscriber was set, `tracing` stops

@@ -1,18 +1,19 @@
-//! Caches a value for each of the application's connection pools.
+//! Attaches a value to each of the application's sqlx pools, which cannot carry extra data themselves.
 //!
-//! `Attempt::commit` runs on any pool that the application passes in, so what one transaction learns about that pool's
-//! server cannot be kept in a store. The PostgreSQL and MySQL modules keep such knowledge in a static [`Pools`].
+//! The application can pass any pool to `Attempt::commit`, not only the one of its store. A transaction on that pool
+//! learns facts about the server, which the next transaction should not have to find out again. The PostgreSQL and
+//! MySQL modules keep such facts in a static [`Pools`].
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use sqlx::{Connection, Database, Pool};
 
-/// A value of type `T` for each pool. A sqlx pool cannot carry extra data, so it is identified by the address of its
-/// connect options.
+/// A value of type `T` for each pool. A pool has no ID, so it is identified by the address of its connect options.
 pub(crate) struct Pools<DB: Database, T>(Mutex<Vec<Entry<DB, T>>>);
 
 struct Entry<DB: Database, T> {
-    /// The pool's connect options. The reference is weak, so that it shows when the pool has dropped them.
+    /// The pool's connect options. A weak reference shows when the pool has dropped them. It also keeps their address
+    /// reserved, so a new pool cannot be mistaken for this one.
     options: Weak<<DB::Connection as Connection>::Options>,
     value: Arc<T>,
 }

@@ -1,14 +1,21 @@
-//! What the migrations and checks of all SQL stores share when they meet a swapped or restored table.
+//! Names what a store's tables can lose when an operator copies, swaps or restores them.
 //!
-//! Each store's `repair.rs` looks for a [`Flaw`]. Its `check` reports that flaw, and its migration repairs it without
-//! downtime.
+//! A copy such as `create table … as select` has all the rows, but no unique key. Nothing looks wrong, yet two requests
+//! with the same idempotency key could both run. So each store's `repair.rs` looks for such a [`Flaw`]. The store's
+//! `check` reports it, and its migration repairs it if it can, while the service keeps running.
 //!
-//! A migration inspects the tables, makes one change, and inspects them again. It therefore takes no locks if nothing
-//! is missing, and it resumes an interrupted migration. It never deletes a row, not even a receipt without a record,
-//! because that record may be restored later.
+//! A store has up to two tables. The *records table* has a row for each idempotency key. The optional *receipts table*
+//! has a row for each transaction that `Attempt::commit` has committed, so that a retry does not repeat it.
+//!
+//! A migration decides what to change by inspecting the tables. So it takes no locks if nothing is missing, and it can
+//! continue an interrupted migration. It never deletes a row, not even a receipt without a record, because that record
+//! may be restored later.
 
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 use crate::store::{StoreError, diagnosed};
+
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+pub(crate) mod pauses;
 
 /// Something that the store needs, but that a table has lost when it was copied or restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +29,8 @@ pub(crate) enum Flaw {
     ReceiptsWithoutKey,
     /// The foreign key or trigger that deletes a record's receipts is missing, or stayed with a table that was renamed.
     ReceiptsUnlinked,
-    /// The receipts table accepts nulls, or ignores a conflict, so a superseded run could still commit.
+    /// The receipts table accepts nulls, or ignores a conflict. If a retry has taken a key over from a slow handler,
+    /// that handler's receipt has nulls. Its insert has to fail, or the handler's transaction would still commit.
     #[cfg(feature = "sqlite")]
     Unfenced,
 }
@@ -62,47 +70,5 @@ impl Flaw {
         let advice = format!("{}, and the migration could not fix that", self.describe(table));
         let source = sqlx::Error::Configuration(source.into());
         StoreError::unavailable(super::Explained { advice, source: Some(source) })
-    }
-}
-
-/// The backoff of a migration on a database server.
-///
-/// A migration waits only briefly for each lock and then pauses, because writes queue behind its lock request.
-#[cfg(any(feature = "mysql", feature = "postgres"))]
-pub(crate) mod pauses {
-    use std::time::Duration;
-
-    use tokio::time::{Instant, sleep};
-
-    use crate::store::{StoreError, sql::server::MAINTENANCE_TIMEOUT};
-
-    /// How long a migration retries an optional change.
-    pub(crate) const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(10);
-
-    /// How many times longer a pause is than the try before it, within the following bounds.
-    const PAUSE_FACTOR: u32 = 3;
-    const MIN_PAUSE: Duration = Duration::from_millis(100);
-    const MAX_PAUSE: Duration = Duration::from_secs(3);
-
-    /// Sleeps before the next try of a change, or fails if the migration has waited too long. `first_try` and
-    /// `last_try` are the times at which those tries began.
-    pub(crate) async fn pause(table: &str, first_try: Instant, last_try: Instant) -> Result<(), StoreError> {
-        if first_try.elapsed() > MAINTENANCE_TIMEOUT {
-            return Err(StoreError::unavailable(format!(
-                "a long transaction or a lock on the table {table} is blocking the migration; migrate again later"
-            )));
-        }
-
-        sleep((PAUSE_FACTOR * last_try.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE)).await;
-        Ok(())
-    }
-
-    /// Warns that a migration has given up an optional change. `change` completes the words "could not".
-    pub(crate) fn warn_skipped(table: &str, change: &str) {
-        tracing::warn!(
-            target: "tower_idempotency",
-            event = crate::observe::code::STORE_CONFIGURATION,
-            "the migration could not {change} {table}; run it again as the table's owner"
-        );
     }
 }

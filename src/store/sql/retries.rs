@@ -1,7 +1,13 @@
-//! Decides when, and how often, a statement is resent to a database server.
+//! Tells from an error of PostgreSQL or MySQL whether a store should try again, and limits how often it does.
 //!
-//! The PostgreSQL and MySQL stores use these limits in their retry loops. `connections` uses the predicates to decide
-//! whether it discards a connection, and whether it waits for one after a refused login.
+//! | function | example | what the store does about it |
+//! | --- | --- | --- |
+//! | [`is_broken`] | the server has restarted | discards the connection, because a new one may work |
+//! | [`is_read_only`] | the server has become a replica | the same, because a new connection may reach the primary |
+//! | [`is_connection_limit`] | the server allows no more logins | waits for a connection that is already open |
+//!
+//! PostgreSQL identifies an error by its SQLSTATE, whose first two characters are its *class*. MySQL has more precise
+//! error numbers, so each function looks at those first. A *pooler* is a proxy such as PgBouncer.
 
 use std::time::Duration;
 

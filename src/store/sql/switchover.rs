@@ -1,10 +1,16 @@
-//! Tracks when a connection last reached a read-only server, as after a switchover.
+//! Remembers that the database's primary server seems to have changed, so that a store stops using the old one.
 //!
-//! After a switchover, the application's pool keeps its connections to the old primary, because reads still work there.
-//! Closing all idle connections is not enough, because a saturated pool has none. So for a while, each connection is
-//! tested before it is used for a write, and is closed if it is read-only.
+//! In a *switchover*, a replica becomes the primary, and the old primary becomes read-only. The application's pool
+//! keeps its connections to the old primary, because pings and reads still work there. Each write on them fails.
+//! Closing the idle connections is not enough, because a busy pool has none.
 //!
-//! The PostgreSQL and MySQL stores run that test while [`Switchover::is_recent`] is true.
+//! So while [`Switchover::is_recent`] is true, the PostgreSQL and MySQL stores test each of the application's
+//! connections before they write on it, and close it if it is read-only. That test period starts in one of two ways:
+//!
+//! * A connection that is meant for writes turns out to be read-only. The store calls [`Switchover::note`].
+//! * A connection that only lists records turns out to be read-only. That proves nothing, because the store may have
+//!   been pointed at a replica on purpose. So it calls [`Switchover::suspect`]. If it later has to write after all, it
+//!   calls [`Switchover::confirm`].
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -21,12 +27,13 @@ const TEST_PERIOD: Duration = Duration::from_secs(60);
 pub(crate) struct Switchover {
     /// When a connection for writes was last found to be read-only.
     noted_at: Mutex<Option<Instant>>,
-    /// Whether a listing has found its connection read-only, which is normal for a store that only reads a replica.
+    /// Whether [`suspect`](Self::suspect) was called, and has not been confirmed yet. This is a mutex and not an
+    /// atomic, because [`confirm`](Self::confirm) holds it while it reconnects.
     is_suspected: Mutex<bool>,
 }
 
 impl Switchover {
-    /// Records that a connection for writes was found to be read-only, which starts the test period.
+    /// Starts the test period, or restarts it, because a connection for writes was found to be read-only.
     pub(crate) fn note(&self) {
         *self.noted_at() = Some(Instant::now());
     }
@@ -42,10 +49,11 @@ impl Switchover {
         *self.is_suspected.lock().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
-    /// Treats a suspected switchover as real, by starting the test period and calling `reconnect`. Concurrent calls
-    /// wait for `reconnect`.
+    /// If a switchover is suspected, starts the test period and calls `reconnect`. Otherwise does nothing. Concurrent
+    /// calls wait until `reconnect` has returned.
     ///
-    /// A store calls this before it changes a completed record, which shows that it is not meant to use a replica.
+    /// A store calls this before it changes a stored response. Such a write shows that it is not meant to use a
+    /// replica.
     pub(crate) fn confirm(&self, reconnect: impl FnOnce()) {
         let mut is_suspected = self.is_suspected.lock().unwrap_or_else(PoisonError::into_inner);
         if *is_suspected {

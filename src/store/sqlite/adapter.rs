@@ -1,7 +1,20 @@
 //! Implements [`Store`] and [`Inspect`] for [`SqliteStore`], by passing each call to the module that has its SQL.
 //!
-//! Claims, renewals, completions and releases go to the batcher, which sends them through `batch.rs`. The other methods
-//! are in `reads.rs`, `receipts.rs`, `purge.rs` and `unbatched.rs`.
+//! The traits document each method. In short, a *record* is the row for one idempotency key, and a *token* identifies
+//! the request that owns it. A write that takes a token reports `Fenced::Lost` if the record has another one by now.
+//!
+//! | methods | purpose | module |
+//! | --- | --- | --- |
+//! | `claim`, `renew` | lock a key for a request, and extend that lock | `batch` |
+//! | `complete`, `release` | end the request by storing its response, or by deleting its record | `batch` |
+//! | `lookup`, `list` | read records | `reads` |
+//! | `purge` | delete expired records | `purge` |
+//! | those with `receipt` in their name | prove which of a handler's transactions have committed | `receipts` |
+//! | `erase`, `amend`, `forget` | blank, replace or delete a stored response | `unbatched` |
+//! | `replace_token`, `keep_abandoned` | change an unfinished record's token, or its expiry | `unbatched` |
+//!
+//! The writes in the first two rows are frequent, so they go through the batcher, which lets concurrent ones share a
+//! commit.
 
 use std::time::Duration;
 
@@ -22,6 +35,7 @@ use crate::{
 impl Store for SqliteStore {
     /// Takes one commit, which is shared by all writes that arrive together.
     async fn claim(&self, id: &RecordId, claim: &Claim) -> Result<Claimed, StoreError> {
+        // Only an error about the request's own values, such as a key that is too long, tells the client not to retry.
         self.batcher.claim(id, claim).await.map_err(|error| failed_claim(error, is_about_values))
     }
 
@@ -120,7 +134,7 @@ impl Inspect for SqliteStore {
         listing::list(&self.table, filter, after, limit).await
     }
 
-    fn keep_abandoned<'a>(&'a self, id: &'a RecordId, token: Token, unsettled: Duration) -> Option<Keeping<'a>> {
-        Some(Box::pin(self.table.keep_abandoned(id, token, unsettled)))
+    fn keep_abandoned<'a>(&'a self, id: &'a RecordId, token: Token, keep_for: Duration) -> Option<Keeping<'a>> {
+        Some(Box::pin(self.table.keep_abandoned(id, token, keep_for)))
     }
 }

@@ -1,12 +1,41 @@
-//! Writes a batch of [claims](../../../ARCHITECTURE.md#glossary) and other writes in one transaction.
+//! Writes the calls of many concurrent requests in one SQLite transaction, so that they share one wait for the disk.
 //!
-//! The batcher collects concurrent writes, and passes them to [`Backend::send`]. The transaction begins with the write
-//! lock, so nothing else writes between its statements. Those are [`EXPIRE`], [`READ`], the statement for each kind of
-//! write in the batch, and [`COMMIT`]. The callers get their results only after the commit.
+//! A *record* is the row for one idempotency key in one *scope* (a tenant or user). Its `token` identifies the request
+//! that owns it until `lease_until`. If that *lease* expires without a response, as after a crash, the record is
+//! *abandoned*, and a retry may *take it over*. A call is one of four kinds of write:
 //!
-//! All statements share the parameters that [`Parameters::bind`] lists. Each kind of write has one JSON array, with an
-//! element for each call. That element is an array too, so `m.value ->> 2` is the third value of a call. The function
-//! below each statement lists those values. Responses would take twice their size in JSON, so they share one blob.
+//! | kind | what it does | statement | its calls are in |
+//! | --- | --- | --- | --- |
+//! | claim | creates a record, or takes one over | [`CLAIM`] | `$2` |
+//! | renewal | extends the lease, and may save the handler's progress, its *step list* | [`RENEW`] | `$3` |
+//! | completion | stores the response | [`COMPLETE`] | `$4` |
+//! | release | deletes the record, so that a retry starts anew | [`RELEASE`] | `$5` |
+//!
+//! The batcher passes the calls to [`Backend::send`], with at most one call for each record. A batch is one SQL text:
+//! [`EXPIRE`] and [`READ`] for all calls (`$1`), the statement of each kind that occurs, and [`COMMIT`]. It holds the
+//! write lock from its start, so nothing else writes in between. [`BatchRows`] then works out each call's result.
+//!
+//! # How to read the SQL
+//!
+//! Each of `$1` to `$5` is a JSON array with one element for each call, and that element is an array of values:
+//!
+//! ```text
+//! $5 = [["alice", "key-1", "9f…"], ["bob", "key-2", "03…"]]      two releases
+//! ```
+//!
+//! In a statement, `m` is one such call, and `t` is its record. So `m.value ->> 2` is the call's third value, here its
+//! token. The function below each statement lists the values by position, and has to change together with it. Responses
+//! and step lists would take twice their size in JSON, so they are concatenated in the blob `$6`.
+//!
+//! | placeholder | meaning |
+//! | --- | --- |
+//! | `{rows $n}` | each call in `$n` that has a record, joined with that record ([`ROWS`]) |
+//! | `{table}`, `{now}`, `{forever}` | the table, the time in milliseconds since 1970, and the time that never comes |
+//! | `{in X}` | the time `X` milliseconds from now, or forever if `X` is null |
+//!
+//! A record counts as gone from `expires_at` on. The cleanup finds it by the indexed column `purge_at`, which may be
+//! earlier than that, but never later. So the statements leave a slightly early `purge_at` alone, and save an index
+//! write.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -45,7 +74,7 @@ impl Backend for Table {
 
     async fn connect(&self) -> Result<PoolConnection<Sqlite>, StoreError> {
         self.check_once().await?;
-        self.writer().await.map_err(|error| self.to_store_error(error))
+        self.acquire_writer().await.map_err(|error| self.to_store_error(error))
     }
 
     async fn send(
@@ -54,7 +83,8 @@ impl Backend for Table {
         calls: &[Call],
         mode: SendMode,
     ) -> Result<Vec<WriteResult>, StoreError> {
-        // A fallback resends part of a failed batch while all other calls wait, so it skips the slow truncation.
+        // Truncating the write-ahead log can take seconds. That is skipped when a failed batch is being resent in parts
+        // (`SendMode::Fallback`), because all other calls are waiting for those parts.
         if mode == SendMode::Batch {
             self.wal.truncate_if_large(writer).await;
         }
@@ -65,8 +95,8 @@ impl Backend for Table {
         Ok(results(calls, &rows))
     }
 
-    /// Gives up the only write connection if another caller wants it, because a steady stream of batches would
-    /// otherwise starve handlers and the purge.
+    /// Returns whether the batcher may keep the only write connection for its next batch. It may not if another caller
+    /// wants it, because a steady stream of batches would starve handlers and the cleanup.
     fn may_keep(&self, _: &PoolConnection<Sqlite>) -> bool {
         !self.is_writer_wanted()
     }
@@ -173,7 +203,10 @@ const ROWS: &str = "json_each({list}) m cross join main.{table} t
 const EXPIRE: &str = "
 delete from main.{table} where id in (select t.id from {rows $1} where t.expires_at <= {now});";
 
-/// Reads the records that exist before the batch changes them.
+/// Reads the records that exist before the batch changes them. `m.key` is the position of the call in the JSON array.
+///
+/// The columns are read by position, through [`existing_column`] and [`record_column`]. The last one is the rest of the
+/// lease in microseconds.
 const READ: &str = "
 select m.key, t.id, t.token, t.request_hash, t.attempt, t.status,
     case when m.value ->> 2 then t.response_body end,
@@ -187,7 +220,8 @@ mod existing_column {
     pub(super) const ROW_ID: usize = 1;
     /// The first of the columns that `rows::record` reads.
     pub(super) const RECORD: usize = 2;
-    /// The number of columns.
+    /// The number of columns. [`is_changed_row`] recognizes the rows of `READ` by it, so it has to match that
+    /// statement, and no write may return as many columns.
     pub(super) const COUNT: usize = 8;
 }
 
@@ -202,12 +236,16 @@ fn read_values(scope: &str, key: &str, kind: Kind) -> Value {
     ])
 }
 
-/// Takes over each abandoned record whose token a claim names, and then inserts each record that does not exist.
+/// Two statements. The first takes over each abandoned record whose old token a claim names. The second inserts each
+/// record that does not exist. A claim that does neither gets the existing record from [`READ`].
 ///
-/// Claims, renewals and completions change existing rows with an upsert, because an `update` would scan the table and
-/// look through the calls for each row. If one statement fails, the whole batch is rolled back. `insert or rollback`
-/// tells SQLite so, which saves the statement its own journal. Without `where true`, SQLite would parse the `on` of
-/// `on conflict` as the condition of a join.
+/// The SQL has three oddities:
+///
+/// * The first statement is an update, written as an insert that always conflicts. A real `update` would scan the
+///   table, and look through the calls for each row. [`RENEW`] and [`COMPLETE`] use the same form.
+/// * `insert or rollback` tells SQLite that a failure ends the whole batch. It then needs no journal to undo only this
+///   statement.
+/// * Without `where true`, SQLite would parse the `on` of `on conflict` as the condition of a join.
 const CLAIM: &str = "
 insert into main.{table} (id, scope, idempotency_key, status, attempt, token, request_hash, created_at, updated_at,
     lease_until, expires_at, purge_at)
@@ -227,7 +265,9 @@ from json_each($2) m
 where true
 on conflict (scope, idempotency_key) do nothing;";
 
-/// Returns a call's values for [`CLAIM`].
+/// Returns a call's values for [`CLAIM`]. `REPLACE_TOKEN` in `unbatched.rs` reads the same positions.
+///
+/// `lease.term` is the length of the lease, and `lease.unsettled` is how long the record is kept if it is abandoned.
 pub(super) fn claim_values(scope: &str, key: &str, claim: &Claim) -> Value {
     json!([
         scope,                                      // 0
@@ -241,10 +281,14 @@ pub(super) fn claim_values(scope: &str, key: &str, claim: &Claim) -> Value {
     ])
 }
 
-/// Renews each lease whose record still has its token and is not completed. A step list never replaces a newer one.
+/// Renews each lease whose record still has its token and is not completed.
 ///
-/// `purge_at` changes only if it would be too late, or if the record has yet to be marked for the recovery scan.
-/// Otherwise its index is not written.
+/// Until there is a response, `response_body` holds the step list. A renewal that was delayed may carry an older list
+/// than the stored one. `{is_late}` detects that, and the stored list then stays.
+///
+/// `purge_at` stays if it is at most a year (`365 * 86400000` ms) before the wanted time. The gap is bigger when a
+/// record has to be *marked* as unfinished work. [`purge_after`] then asks for a time that is decades away, by which a
+/// background task finds such records.
 const RENEW: &str = "
 insert into main.{table} (id, scope, idempotency_key, status, attempt, token, request_hash, created_at, updated_at,
     lease_until, expires_at, purge_at, response_body)
@@ -276,9 +320,9 @@ fn renewal_values(scope: &str, key: &str, token: Token, lease: Lease, steps: Opt
     ])
 }
 
-/// Completes each record that still has its token and is not completed.
+/// Stores the response of each record that still has its token and is not completed.
 ///
-/// `purge_at` does not change if it is at most an hour too early.
+/// `purge_at` stays if it is at most an hour (`3600000` ms) before the new `expires_at`.
 const COMPLETE: &str = "
 insert into main.{table} (id, scope, idempotency_key, status, attempt, token, request_hash, created_at, updated_at,
     lease_until, expires_at, purge_at, response_status, response_body)
@@ -376,7 +420,10 @@ impl<'a> BatchRows<'a> {
         sorted
     }
 
-    /// Returns the result of the write at this position in the batch.
+    /// Returns the result of the write at this position in the batch. It follows from two facts: whether the record
+    /// existed before the batch, and whether the write has changed it.
+    ///
+    /// `Fenced::Lost` means that the caller no longer owns the record, so its write had no effect.
     fn result(&self, call_index: i64, write: &Write) -> WriteResult {
         let Some(&existing) = self.existing.get(&call_index) else {
             // A claim has inserted the missing record. The caller of any other write has lost its record.

@@ -1,8 +1,14 @@
-//! Begins and ends the transactions of `Attempt::commit`, which insert a [receipt](../../../ARCHITECTURE.md#glossary).
+//! Begins and ends the transactions of `Attempt::commit` on SQLite.
 //!
-//! `sql::commit` calls the traits that this module implements. The transaction runs on a pool of the application, and
-//! has the same savepoint and commit hook as a handler's transaction, which `transaction.rs` explains. So the closure's
-//! writes cannot commit without the receipt.
+//! `Attempt::commit` runs a closure with the application's writes in a transaction on the application's pool. The same
+//! transaction inserts a *receipt*, a row from which a retry learns that the writes have already happened. If the
+//! writes committed without the receipt, the retry would repeat them.
+//!
+//! So [`protect`] adds two things to the transaction. A commit hook turns every commit into a rollback, until the
+//! receipt is in place. A savepoint disappears if the transaction ends early, so releasing it proves that the closure's
+//! writes are still there.
+//!
+//! `sql::commit` decides when to call the traits that are implemented here.
 
 use async_trait::async_trait;
 use sqlx::{AssertSqlSafe, Error, Sqlite, SqliteConnection, SqlitePool, Transaction};
@@ -54,6 +60,7 @@ impl WithReceipt<Sqlite> for ApplicationPool {
             return Err(error);
         }
 
+        // The receipt is in place, so this commit may pass.
         transaction.lock_handle().await?.remove_commit_hook();
         transaction.commit().await
     }

@@ -1,10 +1,27 @@
-//! The store's connections to its file, and the order in which callers get the write lock.
+//! The SQLite store's connections to its file, and the order in which callers get to write.
 //!
 //! Reads have their own connections, and never wait for a write. Every write needs two things in turn:
 //!
-//! 1. The store's only write connection. Callers in this process get it in FIFO order, except that the store's own
-//!    writes pass a long queue of handlers.
-//! 2. SQLite's write lock, which other processes may hold. A caller polls for it until the lock time has passed.
+//! 1. The store's only write connection, the *writer*, for which the callers in this process queue.
+//! 2. SQLite's write lock, which another process may hold. The caller polls for it until [`Settings::lock_time`] is
+//!    over.
+//!
+//! Two kinds of caller want the writer. The *store's writes* are short, and most of them are grouped into *batches*
+//! that share a transaction. A *handler* holds the writer for its whole transaction. With a single queue, a burst of
+//! handlers would make the store's writes time out, and all other requests would fail. So the store's writes can
+//! overtake:
+//!
+//! ```text
+//! handler         --> Pools::queue --> the pool's own queue --> writer
+//! store's write   --> Pools::queue --> the pool's own queue --> writer
+//!                          |                  ^
+//!                          +-- after 50 ms ---+   ("passing")
+//! ```
+//!
+//! Two counters of [`Waiters`] keep either kind from starving the other:
+//!
+//! * `passing_writes` makes the next handler step back once for the writes that have overtaken.
+//! * `unbatched_waiters` makes the batches hand the writer back, instead of keeping it from one batch to the next.
 
 use std::{sync::Arc, time::Duration};
 
@@ -74,7 +91,8 @@ pub(super) struct Settings {
 /// All connections of one store.
 #[derive(Debug)]
 pub(super) struct Connections {
-    /// The pools that are used until the store moves to its [thread](crate::store::home).
+    /// The pools that are used until the store *moves*. Once a second Tokio runtime calls the store, it does its work
+    /// on a dedicated thread for good.
     before_move: Pools,
     /// The pools that are used after the move, because a blocked runtime may still hold the earlier connections.
     after_move: Pools,
@@ -86,8 +104,8 @@ pub(super) struct Connections {
 struct Pools {
     /// A pool of one connection, so its holder is the only writer. Callers get it in FIFO order, without polling.
     writer: SqlitePool,
-    /// Callers queue here first, so at most one handler waits in the writer's own queue. Otherwise the claims and
-    /// renewals of all routes would wait behind a whole burst of transactions, and time out.
+    /// The first of the two queues. A caller holds this lock until it has the writer, so at most one handler at a time
+    /// waits in the pool's own queue. A write that skips this lock is therefore near the front.
     queue: Mutex<()>,
     /// The store's writes that have passed `queue` after [`QUEUE_TIME`], and are waiting for the writer.
     passing_writes: Waiters,
@@ -115,7 +133,8 @@ impl Table {
         let table = Arc::clone(self);
         self.home.run(async move {
             table.check_once().await?;
-            let mut reader = table.pools().readers.acquire().await.map_err(|error| table.to_store_error(error))?;
+            let mut reader =
+                table.pools_for_caller().readers.acquire().await.map_err(|error| table.to_store_error(error))?;
 
             let rows = query.fetch_all(&mut *reader).await;
             if rows.as_ref().is_err_and(may_have_broken_connection) {
@@ -127,22 +146,24 @@ impl Table {
 
     /// Acquires the write connection for a write of the store, which waits behind handlers for at most [`QUEUE_TIME`].
     /// After that, it waits only for the connection itself.
-    pub(super) async fn writer(&self) -> Result<PoolConnection<Sqlite>, Error> {
-        let pools = self.pools();
+    pub(super) async fn acquire_writer(&self) -> Result<PoolConnection<Sqlite>, Error> {
+        let pools = self.pools_for_caller();
+        // The ticket lives until this function returns, so it holds the queue, or counts as passing, during the wait
+        // below.
         let _ticket = match timeout(QUEUE_TIME, pools.queue.lock()).await {
             Ok(guard) => QueueTicket::Front { _guard: guard },
             Err(_) => QueueTicket::Passing { _waiter: pools.passing_writes.join() },
         };
 
         // Opening the connection may briefly be blocked by other processes' locks.
-        self.retry_while_busy(|| self.pools().writer.acquire()).await
+        self.retry_while_busy(|| self.pools_for_caller().writer.acquire()).await
     }
 
     /// Acquires the write connection for a write that is not batched. The caller counts as
     /// [wanting](Self::is_writer_wanted) the connection, so the current batch does not keep it for the next one.
-    pub(super) async fn writer_between_batches(&self) -> Result<PoolConnection<Sqlite>, Error> {
+    pub(super) async fn acquire_writer_between_batches(&self) -> Result<PoolConnection<Sqlite>, Error> {
         let _waiter = self.connections.unbatched_waiters.join();
-        self.writer().await
+        self.acquire_writer().await
     }
 
     /// Returns whether a handler or an unbatched write is waiting for the write connection.
@@ -150,7 +171,8 @@ impl Table {
         !self.connections.unbatched_waiters.is_empty()
     }
 
-    /// Takes the write lock, and runs statements that end in a commit.
+    /// Begins a transaction with the write lock, and runs `statements`. Their text has to end in `commit;`, because
+    /// this function does not commit.
     pub(super) async fn transact(
         &self,
         writer: &mut PoolConnection<Sqlite>,
@@ -178,7 +200,7 @@ impl Table {
     pub(super) async fn begin_for_handler(&self) -> Result<Transaction<'static, Sqlite>, Error> {
         let _waiter = self.connections.unbatched_waiters.join();
         self.retry_while_busy(|| async {
-            let begun = timeout(self.settings.lock_time, self.pools().queue_and_begin()).await;
+            let begun = timeout(self.settings.lock_time, self.pools_for_caller().queue_and_begin()).await;
             begun.unwrap_or(Err(Error::PoolTimedOut))
         })
         .await
@@ -199,8 +221,8 @@ impl Table {
         }
     }
 
-    /// Tells the store's home about the caller's runtime, and returns the pools that the store uses from then on.
-    fn pools(&self) -> &Pools {
+    /// Returns the pools to use. If the caller is on a second runtime, this moves the store to its thread first.
+    fn pools_for_caller(&self) -> &Pools {
         let has_moved = self.home.note_caller();
         if has_moved { &self.connections.after_move } else { &self.connections.before_move }
     }
@@ -279,6 +301,7 @@ impl Waiters {
     }
 
     fn is_empty(&self) -> bool {
+        // The one remaining reference is this counter's own.
         Arc::strong_count(&self.0) == 1
     }
 }

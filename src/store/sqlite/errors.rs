@@ -1,7 +1,14 @@
 //! Interprets SQLite's result codes, and converts its errors into store errors.
 //!
-//! The errors of the store's own statements go through [`Table::to_store_error`]. That function decides whether a batch
-//! is split to find the call at fault, and adds advice where an operator has to act.
+//! [`Table::to_store_error`] answers three questions about the failure of one of the store's own statements:
+//!
+//! * **Is it the call's fault?** A value that SQLite refuses is `rejected`, because sending it again cannot help.
+//!   Anything else, such as a full disk, is `unavailable`.
+//! * **Could other calls have succeeded?** The writes of concurrent requests share one transaction, a *batch*, so one
+//!   bad call fails them all. `Retry::SplitBatch` has each of them resent on its own.
+//! * **What can an operator do?** SQLite's messages are terse, so known causes get advice.
+//!
+//! A *primary* result code names the kind of error. An *extended* code adds detail in its higher bytes.
 
 use std::{fmt::Display, path::Path};
 
@@ -42,9 +49,11 @@ impl Table {
             Some(ERROR) if message_starts_with(&error, "no such table") => {
                 StoreError::unavailable(explain_missing_table("SqliteStore", &self.quoted_name(), Some(error)))
             }
-            // Any other error of a statement comes from a trigger, which may fail for only one call of a batch.
+            // The store's own SQL is valid, so any other general error comes from a trigger that someone has added. It
+            // may fail for only one call of a batch.
             Some(ERROR) => StoreError::unavailable(error).with_retry(Retry::SplitBatch),
             Some(TOOBIG | CONSTRAINT | MISMATCH) => StoreError::rejected(error).with_retry(Retry::SplitBatch),
+            // A path is not printable if it looks like a URL, which may contain a password.
             Some(CANTOPEN) if self.printable_path().is_none() => {
                 StoreError::unavailable(Explained { advice: URL_ADVICE.to_owned(), source: Some(error) })
             }

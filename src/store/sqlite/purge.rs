@@ -1,7 +1,10 @@
-//! Removes expired records, and returns the space that they took to the file system.
+//! Deletes the rows of expired idempotency keys (*records*), and returns the space that they took to the file system.
 //!
-//! `Store::purge` calls [`Table::purge`]. All other writes wait while a purge holds the write lock, so it works in
-//! short transactions, and gives up the write connection after each of them.
+//! SQLite has one writer at a time, so every request waits while a purge writes. [`Table::purge`] therefore works in
+//! short transactions, and gives up the store's only write connection after each. It first repeats [`PURGE`], and then
+//! [`SHRINK`].
+//!
+//! Each statement stands above the function that sends it. `{table}` and `{now}` are filled in by `statements.rs`.
 
 use std::sync::Arc;
 
@@ -32,6 +35,7 @@ impl Table {
             let remove =
                 async move { table.remove_expired(max_records).await.map_err(|error| table.to_store_error(error)) };
 
+            // `home.run` runs the work on the store's dedicated thread if it has one, so the work owns its `Arc`.
             let removed = self.home.run(remove).await?;
             if removed == 0 {
                 break;
@@ -48,9 +52,16 @@ impl Table {
     }
 }
 
-/// Removes expired records by the index on `purge_at`, up to the requested number. After the first record, it removes
-/// no more than about 4 MiB of responses, so the write lock is not held for long. Only the innermost query may take
-/// the length, because SQLite knows it there without reading the response.
+/// Deletes up to `$1` expired records, but not many more than 4 MiB of responses, because deleting those takes time
+/// too.
+///
+/// From the inside out:
+///
+/// 1. Find the oldest expired records, with the `size` of their responses. `purge_at` has the index, but may be earlier
+///    than the real expiry, so `expires_at` is checked too. The size has to be taken here, where SQLite knows it
+///    without reading the response.
+/// 2. For each record, add up the sizes of those `before` it.
+/// 3. Delete the records that have less than 4 MiB before them. That always includes the first, however large it is.
 pub(super) const PURGE: &str = "
 delete from main.{table} where id in (
     select id from (
@@ -71,13 +82,13 @@ impl Table {
         let limit = i64::try_from(max_records).unwrap_or(i64::MAX);
         let query = query(&self.statements.purge).bind(limit);
 
-        let mut writer = self.writer_between_batches().await?;
+        let mut writer = self.acquire_writer_between_batches().await?;
         let removed_rows = self.transact(&mut writer, query).await?;
         Ok(removed_rows.len())
     }
 }
 
-/// Moves the last pages of the file to free ones, and returns the space to the file system.
+/// Shortens the file by up to 512 pages, by moving its last pages into free ones.
 pub(super) const SHRINK: &str = "pragma incremental_vacuum(512);
 commit;";
 
@@ -85,7 +96,7 @@ impl Table {
     /// Returns free pages to the file system, until only those for new records are left.
     async fn shrink(&self) -> Result<(), Error> {
         loop {
-            let mut writer = self.writer_between_batches().await?;
+            let mut writer = self.acquire_writer_between_batches().await?;
             if !can_shrink(&mut writer).await? {
                 return Ok(());
             }
@@ -94,7 +105,7 @@ impl Table {
     }
 }
 
-/// Reads how the file uses its pages.
+/// Reads the vacuum mode, the number of pages, and the number of free pages. [`can_shrink`] relies on that order.
 const PAGES: &str = "select (select auto_vacuum from pragma_auto_vacuum), (select page_count from pragma_page_count),
     (select freelist_count from pragma_freelist_count)";
 

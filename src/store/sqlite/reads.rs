@@ -1,7 +1,15 @@
-//! Looks up one record, and lists records, on the store's read connections.
+//! Reads the SQLite store's *records*, of which there is one row for each idempotency key in a scope (a tenant or
+//! user).
 //!
-//! `Store::lookup` calls [`Table::lookup`]. `sql::listing` calls the two listings, and builds pages from their rows.
-//! The positions of their columns are defined there.
+//! [`Table::lookup`] reads one record. The two methods of [`Listing`] read many, and `sql::listing` builds pages from
+//! their rows. The code that decodes the rows is shared with the other databases, and reads the columns by position. So
+//! each statement names the list that its columns have to match.
+//!
+//! The table has times in milliseconds since 1970, but the shared code expects microseconds, and null for forever.
+//! Hence the `* 1000` and the `case` in each statement. `statements.rs` fills in these placeholders:
+//!
+//! * `{table}` is the table, `{now}` is the current time, and `{forever}` is the time that never comes.
+//! * `{in X}` is the time `X` milliseconds from now, or forever if `X` is null.
 
 use std::sync::Arc;
 
@@ -20,7 +28,10 @@ use crate::store::{
     },
 };
 
-/// Reads a record unless it has expired. The row has the same columns as the rows that a batch reads.
+/// Reads a record unless it has expired.
+///
+/// The columns from `token` on have to match [`rows::record_column`]. The first two are not used. They give the row the
+/// same layout as in `batch.rs`.
 pub(super) const LOOKUP: &str = "
 select 0, id, token, request_hash, attempt, status, response_body,
     case when lease_until <> {forever} then (lease_until - {now}) * 1000 end
@@ -42,15 +53,21 @@ impl Table {
     }
 }
 
-/// Reads the records after a position by the index on scope and key, so a page costs the same wherever it begins. The
-/// length of a response is known without reading it.
+/// Reads the records after a [`Position`] by the index on scope and key, so a page costs the same wherever it begins.
+/// SQLite knows the length of a response without reading it.
+///
+/// The columns have to match the module `column` in `sql/listing.rs`.
 pub(super) const LIST: &str = "
 select scope, idempotency_key, attempt, status, response_status, length(response_body), ({now} - created_at) * 1000,
     case when lease_until <> {forever} then (lease_until - {now}) * 1000 end,
     case when expires_at <> {forever} then (expires_at - {now}) * 1000 end, token
 from main.{table} where (scope, idempotency_key) > ($1, $2) and scope <= $3 order by scope, idempotency_key limit $4";
 
-/// Reads the records of a [`Window`] by the index on `purge_at`.
+/// Reads the records whose `purge_at`, the time from which the cleanup considers them, is in a [`Window`]. The columns
+/// are those of [`LIST`], and then `purge_at`.
+///
+/// `$1` is a JSON array. Its first two values are the window's start and end, counted from now. The third is the
+/// absolute time that earlier pages have reached.
 pub(super) const LIST_BY_PURGE_AT: &str = "
 select scope, idempotency_key, attempt, status, response_status, length(response_body), ({now} - created_at) * 1000,
     case when lease_until <> {forever} then (lease_until - {now}) * 1000 end,

@@ -1,8 +1,16 @@
-//! The table of [receipts](../../../ARCHITECTURE.md#glossary) in SQLite, and the statements that write and read it.
+//! The receipts table in SQLite, and the statements that write and read it.
 //!
-//! The application's transaction executes the statement that inserts a receipt. That transaction has the file's write
-//! lock, so it always sees the record's latest fencing token, and needs no lock on the record. Reads are batched by
-//! `sql::receipts`, which calls the [`ReceiptTable`] methods below.
+//! A handler books a seat, and the process dies. To let the retry know that the booking has committed, the booking's
+//! transaction also inserts a *receipt*: a row with its result, and the hash of the name that the application gave it.
+//!
+//! Receipts belong to a *record*, the row for one idempotency key in the store's main table. The record's `token`
+//! identifies the execution of the handler that owns it. If a retry takes the key over from a slow handler, the token
+//! changes, and the slow handler's insert must fail. That insert needs no lock on the record, because its transaction
+//! has the write lock of the whole file, and so sees the latest token.
+//!
+//! In the SQL, `t` is the record, `r` is a receipt, and `m` holds the parameters. They are sent as a JSON array, so
+//! `->> 2` is the third value of the `json!` list below the statement. A record has the status `STARTED` until its
+//! response is stored.
 
 use std::sync::Arc;
 
@@ -29,6 +37,9 @@ use crate::{
 impl Table {
     /// Returns the statements that create the receipts table. A trigger deletes a record's receipts, because any
     /// connection can disable foreign keys.
+    ///
+    /// `created_at` is that of the record. It tells the receipts of this record from any that an earlier, expired use
+    /// of the same key has left behind. [`FIND`] and `repair.rs` look for the trigger by its name.
     pub(super) fn receipts_ddl(&self) -> String {
         let records = self.quoted_name();
         let receipts = self.quoted_receipts_name();
@@ -49,10 +60,11 @@ end;
         )
     }
 
-    /// Returns the statement that inserts a receipt.
+    /// Returns the statement that inserts a receipt, which the application's transaction executes.
     ///
-    /// If the run does not own the record, the left join yields nulls, which the table rejects. The statement therefore
-    /// fails instead of inserting nothing, and the application rolls its transaction back.
+    /// If the record no longer has `token`, inserting nothing would not be enough, because the transaction would still
+    /// commit. So the left join yields a row of nulls, which the table rejects. The statement fails, and the
+    /// transaction is rolled back.
     pub(super) fn receipt_statement(
         &self,
         id: &RecordId,
@@ -93,8 +105,10 @@ end;
     }
 }
 
-/// Finds the receipts table by one of its columns. If that table exists, the only row says whether the trigger that
-/// deletes receipts exists too. `$1` is the name of the records table.
+/// Looks for the receipts table. `$1` is the name of the records table.
+///
+/// There is no row if the table is missing, or lacks the column `name_hash` and so belongs to someone else. Otherwise
+/// the only row is 1 if the trigger that deletes receipts exists, and 0 if not.
 const FIND: &str = "select exists (select 1 from main.sqlite_schema where type = 'trigger' and name = $1 || '_removed' \
     and tbl_name = $1) from pragma_table_info($1 || '_receipts', 'main') where name = 'name_hash'";
 
@@ -115,6 +129,8 @@ impl ReceiptTable for Arc<Table> {
     async fn read_receipts(&self, wanted: &[Wanted]) -> Result<Vec<SqliteRow>, StoreError> {
         let records = self.quoted_name();
         let receipts = self.quoted_receipts_name();
+        // `sql::receipts` reads the three columns by position. `m.key + 1` is the number of the read, starting at 1.
+        // The left join gives a record without receipts one row, which shows that the record exists.
         let select = format!(
             "{TAG} select m.key + 1, t.token, r.receipt from json_each($1) m \
              cross join main.{records} t on t.scope = m.value ->> 0 and t.idempotency_key = m.value ->> 1 \

@@ -1,8 +1,21 @@
-//! Finds and restores the indexes, constraints and triggers that a table has lost.
+//! Finds and restores the indexes, constraints and triggers that the SQLite store's tables have lost.
 //!
-//! A table loses them if an operator copies it, restores it, or swaps it with another. If a table is renamed, its
-//! indexes and triggers stay with it and keep their names. The store's check reports what [`Table::find_flaw`] finds,
-//! and the migration runs the statements from [`Table::repairs`].
+//! An operator copies a table, and renames the copy into its place. The rows are all there, but the indexes and
+//! triggers stay with the old table, and keep their names. The store's check reports what [`Table::find_flaw`] finds,
+//! and its migration runs [`Table::repair_statements`].
+//!
+//! The *records table* has a row for each idempotency key. The optional *receipts table* has a row for each transaction
+//! that `Attempt::commit` has committed, so that a retry does not repeat it.
+//!
+//! | what is missing | [`Flaw`] | who repairs it |
+//! | --- | --- | --- |
+//! | the unique key of the records | `NoKey` | the operator |
+//! | the unique key of the receipts | `ReceiptsWithoutKey` | the operator |
+//! | the constraint that stops a superseded handler's receipt | `Unfenced` | the operator |
+//! | the trigger that deletes a record's receipts | `ReceiptsUnlinked` | the migration |
+//! | the index by which expired records are found | none, because it only adds speed | the migration |
+//!
+//! Table names are put into the SQL text here. That is safe, because they contain only `a-z`, `0-9` and `_`.
 
 use sqlx::{Error, SqliteConnection};
 
@@ -32,6 +45,9 @@ const REJECTS_NULLS: &str = "name = 'created_at' and \"notnull\"";
 
 impl Table {
     /// Returns the first thing that the store needs and the tables lack.
+    ///
+    /// The flaws that need an operator come first. So [`repair_statements`](Self::repair_statements) knows that there
+    /// is none of those if it gets `ReceiptsUnlinked`.
     pub(super) async fn find_flaw(&self, connection: &mut SqliteConnection) -> Result<Option<Flaw>, Error> {
         if !has_index(connection, &self.name, &RECORDS_KEY).await? {
             return Ok(Some(Flaw::NoKey));
@@ -56,7 +72,11 @@ impl Table {
     }
 
     /// Returns the statements that add what is missing, which may be none. Fails if a table needs a manual repair.
-    pub(super) async fn repairs(&self, connection: &mut SqliteConnection, tables: Tables) -> Result<String, Error> {
+    pub(super) async fn repair_statements(
+        &self,
+        connection: &mut SqliteConnection,
+        tables: Tables,
+    ) -> Result<String, Error> {
         let table = &self.name;
         let must_create_receipts =
             tables == Tables::RecordsAndReceipts && !self.is_receipts_name_used(connection).await?;
@@ -103,7 +123,8 @@ impl Table {
             _ => return Ok(None),
         };
 
-        // A table from `create table … as select` has also lost its row IDs and `not null` constraints.
+        // A table from `create table … as select` has also lost its row IDs and `not null` constraints, so an index
+        // alone would not repair it. `intact_column` tests for one of those.
         if !has_column(connection, &table, intact_column).await? {
             return Ok(None);
         }
@@ -127,6 +148,8 @@ impl Table {
 }
 
 /// Returns whether a table has an index that covers all rows, and has exactly the columns of `index`.
+///
+/// In SQLite, `true` is 1 and `false` is 0. So `"unique" >= false` accepts any index, and `>= true` only a unique one.
 async fn has_index(connection: &mut SqliteConnection, table: &str, index: &Index) -> Result<bool, Error> {
     let Index { columns, must_be_unique } = index;
     let count = format!(
@@ -142,10 +165,11 @@ async fn has_column(connection: &mut SqliteConnection, table: &str, condition: &
     counts_any(connection, format!("select count(*) from pragma_table_info('{table}', 'main') where {condition}")).await
 }
 
-/// Returns whether inserting the receipt of a superseded run fails.
+/// Returns whether a slow handler fails to insert its receipt after a retry has taken its key over.
 ///
-/// That receipt has nulls, so the table has to reject those. It must also have no conflict clause or trigger that could
-/// turn the error into a success.
+/// The store's insert produces nulls in that case, and relies on an error to stop the handler's transaction. So the
+/// table has to reject nulls. Its definition must also have no `on conflict ignore` or `replace`, and no trigger with
+/// `raise(ignore)`, which could turn the error into a success.
 async fn rejects_late_receipts(connection: &mut SqliteConnection, receipts: &str) -> Result<bool, Error> {
     let condition = format!(
         "{REJECTS_NULLS} \
@@ -157,6 +181,9 @@ async fn rejects_late_receipts(connection: &mut SqliteConnection, receipts: &str
 }
 
 /// Returns whether the records table has the trigger that deletes receipts, and that trigger names the receipts table.
+///
+/// Renaming the receipts table also rewrites the trigger. The pattern therefore requires the name to end there, so that
+/// `keys_receipts_old` does not pass for `keys_receipts`.
 async fn has_delete_trigger(connection: &mut SqliteConnection, table: &str, receipts: &str) -> Result<bool, Error> {
     let count = format!(
         "select count(*) from main.sqlite_schema where type = 'trigger' and name = '{table}_removed' \
@@ -166,7 +193,7 @@ async fn has_delete_trigger(connection: &mut SqliteConnection, table: &str, rece
 }
 
 /// Returns a number that makes the name of a new index unique. A renamed table may still have the original index, or
-/// that of an earlier repair.
+/// that of an earlier repair. SQLite raises `schema_version` with each change of the schema.
 async fn index_name_suffix(connection: &mut SqliteConnection) -> Result<i64, Error> {
     fetch_number(connection, "pragma schema_version").await
 }

@@ -1,17 +1,20 @@
-//! Turns the store's SQL templates into the statements for one table.
+//! Turns the SQLite store's SQL templates into the statements for one table.
 //!
-//! Each template stands beside the function that binds its parameters, in `batch.rs`, `unbatched.rs`, `reads.rs` or
-//! `purge.rs`. [`fill`] replaces these placeholders in it:
+//! The table's name is configurable, so the statements cannot be constants. Each template stands beside the function
+//! that binds its parameters, in `batch.rs`, `unbatched.rs`, `reads.rs` or `purge.rs`. [`fill`] replaces these
+//! placeholders:
 //!
 //! | placeholder | meaning |
 //! | --- | --- |
-//! | `{table}` | the quoted name of the records table |
+//! | `{table}` | the quoted name of the table of idempotency keys |
 //! | `{now}` | the current time, which SQLite reads once for each statement |
 //! | `{forever}` | the time that stands for forever |
 //! | `{in X}` | the time `X` milliseconds from now, or forever if `X` is null |
 //!
-//! Times are in milliseconds since 1970. Durations are sent in milliseconds, but returned in microseconds, as by the
-//! other databases.
+//! For example, `{in $1}` becomes `coalesce({now} + ($1), {forever})`, whose placeholders are then replaced in turn.
+//!
+//! Times are in milliseconds since 1970. Durations are sent in milliseconds, but returned in microseconds, because the
+//! code that reads rows is shared with the other databases.
 
 use std::{sync::Arc, time::Duration};
 
@@ -38,9 +41,13 @@ pub(super) type Query = sqlx::query::Query<'static, Sqlite, SqliteArguments>;
 /// The frequent statements for one table, whose texts are built once, when the store is created.
 #[derive(Debug)]
 pub(super) struct Statements {
-    /// The text for each combination of kinds of write. The index has the [bit](kind_bit) of each kind in the batch.
+    /// The texts for *batches*, which are transactions that hold the writes of several requests.
+    ///
+    /// A batch has a statement only for each [`Kind`] of write that occurs in it, so there is a text for each of the 16
+    /// combinations. The index is a set of [bits](kind_bit). A batch with the first and third kind is at `0b0101`.
     batches: Vec<Arc<str>>,
-    /// Completes a record in a handler's transaction. It takes the parameters of a batch, and does not commit.
+    /// Stores a response within a handler's own transaction. It takes the parameters of a batch, and does not commit.
+    /// It first releases a savepoint, which fails if that transaction has ended early.
     pub(super) complete_in_transaction: Arc<str>,
     pub(super) replace_token: Arc<str>,
     pub(super) lookup: Arc<str>,
@@ -81,13 +88,15 @@ impl Statements {
     }
 }
 
-/// Returns the bit that stands for a kind of write in an index of [`Statements::batches`].
+/// Returns the bit that stands for a kind of write in an index of [`Statements::batches`]. This relies on the variants
+/// of [`Kind`] being numbered from 0 without gaps.
 fn kind_bit(kind: Kind) -> usize {
     1 << (kind as usize)
 }
 
 /// Replaces the placeholders of a template, and adds the [`TAG`]. `table` is the quoted name of the records table.
 pub(super) fn fill(template: &str, table: &str) -> Arc<str> {
+    // `{in X}` comes first, because it expands to other placeholders.
     let text = expand_future_times(template)
         .replace("{table}", table)
         .replace("{now}", NOW)
@@ -95,7 +104,8 @@ pub(super) fn fill(template: &str, table: &str) -> Arc<str> {
     format!("{TAG} {}", text.trim_start()).into()
 }
 
-/// Replaces each `{in X}` by an expression that still contains `{now}` and `{forever}`.
+/// Replaces each `{in X}` by an expression that still contains `{now}` and `{forever}`. `X` ends at the first `}`, so
+/// it must not contain a placeholder itself.
 fn expand_future_times(template: &str) -> String {
     let mut text = String::new();
     let mut rest = template;
@@ -123,8 +133,7 @@ pub(super) fn round_up_to_millis(micros: i64) -> i64 {
     micros / 1000 + i64::from(has_remainder)
 }
 
-/// Returns a [fencing token](../../../ARCHITECTURE.md#glossary) as hexadecimal digits, because JSON has no binary
-/// values.
+/// Returns the token that identifies a row's owner as hexadecimal digits, because JSON has no binary values.
 pub(super) fn token_hex(token: Token) -> String {
     hex(token.as_uuid().as_bytes())
 }

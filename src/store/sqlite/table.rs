@@ -1,7 +1,10 @@
 //! The state of one SQLite store: its table, its statements and its connections.
 //!
 //! `SqliteStore` is a handle to a [`Table`]. The other modules of the store add the methods for their subjects to this
-//! type, so that each statement stands beside the code that sends it.
+//! type, so that each statement stands beside the code that sends it. This file has only the fields, names and paths.
+//!
+//! The *records table* has a row for each idempotency key. The optional *receipts table* has a row for each transaction
+//! that `Attempt::commit` has committed.
 
 use std::path::Path;
 #[cfg(unix)]
@@ -24,13 +27,18 @@ pub(super) struct Table {
     /// The name of the table, without quotes. It is a valid identifier, so it is safe to put into SQL text.
     pub(super) name: String,
     pub(super) statements: Statements,
+    /// Whether the receipts table exists, and the reads that are waiting for it.
     pub(super) receipts: Receipts,
+    /// Decides where the store's work runs: on the caller's Tokio runtime, or on a dedicated thread once a second
+    /// runtime has called.
     pub(super) home: Home,
     /// Set once the check before the store's first call has passed.
     checked: OnceCell<()>,
-    /// The inode that the first check found at the configured path, or `None` if no file has that path.
+    /// The inode that the first check found at the configured path, or `None` if no file had that path. Later checks
+    /// compare with it, to notice that the file was replaced.
     #[cfg(unix)]
     pub(super) inode: OnceLock<Option<u64>>,
+    /// Watches the size of SQLite's write-ahead log.
     pub(super) wal: Wal,
     pub(super) connections: Connections,
 }
@@ -79,11 +87,12 @@ impl Table {
         self.settings.connect_options.get_filename()
     }
 
-    /// Returns the path for use in messages, unless it is probably a URL, which can contain a password.
+    /// Returns the path for use in messages. Returns `None` if it is probably a URL, which can contain a password: it
+    /// looks like one, and no file has that name.
     pub(super) fn printable_path(&self) -> Option<&Path> {
         let path = self.path();
 
-        // `file::options` puts `./` before a path that starts with `file:`.
+        // `file::options` puts `./` before a path that starts with `file:`, which would hide that prefix from the test.
         let original_path = path.strip_prefix(".").unwrap_or(path);
         if is_like_a_url(original_path) && !path.exists() {
             return None;

@@ -1,8 +1,23 @@
-//! The rare writes, each of which has a transaction of its own between two batches.
+//! The SQLite store's rare writes. Frequent writes share a transaction, a *batch*, but each of these has its own.
 //!
-//! They replace a run's [fencing token](../../../ARCHITECTURE.md#glossary), extend the life of an abandoned record, and
-//! erase, forget or amend a completed one. A write returns a row if it has taken effect, and none if the caller has
-//! lost the record. `adapter.rs` calls these methods for the `Store` and `Inspect` methods of the same names.
+//! A *record* is the row for one idempotency key in one scope (a tenant or user). Its `token` identifies the request
+//! that owns it until `lease_until`. The record is *completed* once it has a response, and *abandoned* if that *lease*
+//! expires without one. *Receipts* are rows in a second table, which hold the results of the handler's transactions.
+//!
+//! | method | record | effect |
+//! | --- | --- | --- |
+//! | `replace_token` | not completed | gives it a new token, so that late writes with the old one fail |
+//! | `keep_abandoned` | abandoned | changes when it expires |
+//! | `erase` | completed | removes the response's content and the receipts; the key stays used |
+//! | `forget` | completed | deletes it, so that the key counts as new |
+//! | `amend` | completed | gives it another response |
+//!
+//! Each write takes effect only if the record still has the caller's token. Its SQL then returns a row, which becomes
+//! `Fenced::Applied`. No row becomes `Fenced::Lost`.
+//!
+//! Each template stands above its method, which replaces the placeholders that only it has. Then
+//! [`Table::fenced_query`] replaces [`{owned}`](OWNED), and binds the scope, key and token as `$1` to `$3`. Finally,
+//! [`fill`] replaces `{table}`, `{now}`, and `{in X}`, which is the time `X` milliseconds from now.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,9 +31,15 @@ use crate::{
     store::{Claim, Fenced, RecordId, StoreError, Token, lifetime::purge_after, sql::rows::stored_id},
 };
 
-/// Gives a record a new token. Returns a row if the record has the new token, also from an earlier call.
+/// Gives a record a new token. The call may be repeated after its reply was lost. The `update` then finds nothing, so
+/// the `select` reports success if the record already has the new token.
 ///
-/// The only parameter is a JSON array with the [values of a claim](claim_values) that names the old token.
+/// Unlike the other templates, this one has a single parameter, the JSON array from [`claim_values`]:
+///
+/// ```text
+/// 0 scope   2 new token      4 time until lease_until   6 time until purge_at
+/// 1 key     3 request hash   5 time until expires_at    7 old token
+/// ```
 pub(super) const REPLACE_TOKEN: &str = "
 update main.{table} set token = unhex($1 ->> 2), request_hash = unhex($1 ->> 3), updated_at = {now},
     lease_until = {in $1 ->> 4}, expires_at = {in $1 ->> 5}, purge_at = min(purge_at, {in $1 ->> 6})
@@ -40,7 +61,8 @@ impl Table {
 
 /// Changes how long an abandoned record is kept. The end of its lease stays as it is.
 ///
-/// `{unsettled}` and `{purge}` are durations in milliseconds.
+/// `{unsettled}` is the time for which it is kept after its lease. `{purge}` is the time until `purge_at`, the indexed
+/// column by which the cleanup finds it. Both are in milliseconds.
 const KEEP: &str = "
 update main.{table} set expires_at = lease_until + {unsettled}, purge_at = {now} + {purge}
 where scope = $1 and idempotency_key = $2 and token = $3 and status = 'STARTED' and lease_until <= {now}
@@ -49,16 +71,16 @@ returning id;
 commit;";
 
 impl Table {
-    /// Keeps an abandoned record until `unsettled` has passed after the end of its lease.
+    /// Keeps an abandoned record until `keep_for` has passed after the end of its lease.
     pub(super) async fn keep_abandoned(
         self: &Arc<Self>,
         id: &RecordId,
         token: Token,
-        unsettled: Duration,
+        keep_for: Duration,
     ) -> Result<Fenced, StoreError> {
         let template = KEEP
-            .replace("{unsettled}", &unsettled.as_millis().to_string())
-            .replace("{purge}", &purge_after(unsettled).as_millis().to_string());
+            .replace("{unsettled}", &keep_for.as_millis().to_string())
+            .replace("{purge}", &purge_after(keep_for).as_millis().to_string());
         self.write_unbatched(self.fenced_query(&template, id, token)).await
     }
 }
@@ -100,9 +122,10 @@ impl Table {
     }
 }
 
-/// Gives a completed record a new token, a new response and a new retention.
+/// Gives a completed record a new token, a new response and a new expiry.
 ///
-/// `{retention}` is a duration in milliseconds, or null for forever.
+/// `{retention}` is the time until that expiry in milliseconds, or null for forever. It has to be replaced before
+/// [`fill`] runs, which cannot handle a placeholder inside of `{in X}`.
 const AMEND: &str = "
 update main.{table} set token = x'{token}', response_status = {status}, response_body = $4, updated_at = {now},
     expires_at = {in {retention}}, purge_at = {in {retention}}
@@ -157,7 +180,8 @@ impl Table {
         // connection.
         let task = self.home.spawn(async move {
             table.check_once().await?;
-            let mut writer = table.writer_between_batches().await.map_err(|error| table.to_store_error(error))?;
+            let mut writer =
+                table.acquire_writer_between_batches().await.map_err(|error| table.to_store_error(error))?;
             let rows = table.transact(&mut writer, statements).await.map_err(|error| table.to_store_error(error))?;
             Ok(if rows.is_empty() { Fenced::Lost } else { Fenced::Applied })
         });

@@ -1,8 +1,11 @@
-//! Keeps the write-ahead log (WAL) from growing without a bound.
+//! Keeps SQLite's write-ahead log (WAL) from growing without a bound.
 //!
-//! SQLite restarts the WAL only when nothing is reading, which never happens if reads overlap continuously. So
-//! `batch.rs` calls [`Wal::truncate_if_large`] before it sends a batch. During a truncation, new writes wait until the
-//! current reads have ended, or until the truncation times out.
+//! SQLite appends each commit to the WAL, a file beside the database, and later copies it into the database. It can
+//! start the WAL over only when nothing is reading from it. If reads overlap continuously, that moment never comes, and
+//! the WAL fills the disk.
+//!
+//! So before the store sends a batch of writes, it calls [`Wal::truncate_if_large`]. During a truncation, new writes
+//! wait until the current reads have ended, or until the truncation times out.
 
 use std::{
     fs,
@@ -28,7 +31,7 @@ const CHECKPOINT_TIMEOUT_MS: u32 = 2000;
 pub(super) struct Wal {
     /// The path of the WAL, which is known after the store's first check.
     path: OnceLock<PathBuf>,
-    /// The size in bytes at which the WAL is truncated next.
+    /// The size in bytes at which the WAL is truncated next. It guards no other memory, so `Relaxed` is enough.
     size_limit: AtomicU64,
 }
 
@@ -51,6 +54,8 @@ impl Wal {
             return;
         }
 
+        // The write connection normally waits only briefly for a lock. Its timeout is raised for the truncation, and
+        // then set back. A failure is ignored, because the caller's writes do not depend on the truncation.
         let truncate = format!(
             "pragma busy_timeout = {CHECKPOINT_TIMEOUT_MS}; pragma wal_checkpoint(truncate); pragma busy_timeout = {}",
             BUSY_TIMEOUT.as_millis()

@@ -1,8 +1,20 @@
 //! Sorts the query parameters of a database URL into those that sqlx gets, and those that the store handles itself.
 //!
-//! A URL may have been written for any driver, and each driver has its own names for the same settings. So most names
-//! are compared without case and punctuation. `Address::read` calls [`Parameters::read`], and then builds the connect
-//! options from the result. Parameters that choose a TLS mode are interpreted in `tls.rs`.
+//! A URL may have been written for any driver, such as JDBC or Prisma, and each has its own names for the same
+//! settings. sqlx would ignore the names that it does not know, even those that ask for TLS, and would log their
+//! values. So [`Parameters::read`] decides what happens to each parameter. The first row that fits applies:
+//!
+//! | parameter | example | what happens |
+//! | --- | --- | --- |
+//! | chooses a TLS mode | `useSSL=true` | becomes a [`Demand`], from all of which `tls.rs` picks one mode |
+//! | names a certificate or key | `sslrootcert=ca.pem` | is passed on under sqlx's name, and implies TLS |
+//! | is known to sqlx | `application_name=shop` | is passed on unchanged |
+//! | is a user or password | `user=me` on MySQL | becomes a [`Credential`], unless the URL has one before its host |
+//! | any other | `connectTimeout=5` | is dropped, usually with a warning |
+//!
+//! Most names are compared in *normalized* form, which has only lower-case letters and digits. So `sslca` in this file
+//! matches `ssl-ca`, `ssl_ca` and `sslCa`. *libpq* is PostgreSQL's C driver, whose environment variables sqlx reads
+//! too.
 
 use std::env;
 
@@ -36,7 +48,8 @@ pub(super) struct Parameters {
     pub(super) tls: Demands,
     /// Warnings about parameters that are not applied as written. They contain no values from the URL.
     pub(super) warnings: Vec<String>,
-    /// Whether there is a private key for a client certificate, which decides what `sslcert` means.
+    /// Whether there is a private key for a client certificate. With a key, `sslcert` names the client's certificate,
+    /// as in libpq. Without one, it names the CA's certificate, as in Prisma.
     has_client_key: bool,
 }
 
@@ -77,7 +90,7 @@ impl Parameters {
             has_client_key: has_key_parameter || context.has_libpq_variable("PGSSLKEY"),
         };
         if context.has_libpq_variable("PGSSLROOTCERT") {
-            sorted.tls.note_ca();
+            sorted.tls.mark_ca_configured();
         }
 
         let mut follows_password = false;
@@ -106,11 +119,11 @@ impl Parameters {
         }
 
         if self.is_client_certificate(parameter) {
-            self.tls.imply(Tls::Required);
+            self.tls.raise_implied(Tls::Required);
             self.for_sqlx.push(format!("{}={}", parameter.normalized_name, parameter.value));
         } else if parameter.is_ca_certificate() {
-            self.tls.note_ca();
-            self.tls.imply(Tls::VerifyCa);
+            self.tls.mark_ca_configured();
+            self.tls.raise_implied(Tls::VerifyCa);
             self.for_sqlx.push(format!("ssl-ca={}", parameter.value));
         } else if context.is_known_to_sqlx(parameter) {
             self.for_sqlx.push(format!("{}={}", parameter.name, parameter.value));
@@ -127,14 +140,15 @@ impl Parameters {
                 self.credentials.push(Credential { name: name.to_owned(), value: decode(parameter.value) });
                 None
             }
-            // The store detects a pooler automatically.
+            // These announce a proxy such as PgBouncer. The store detects that by itself, so no warning is needed.
             "pgbouncer" | "supa" => None,
-            // Applying this parameter would move a running service to a table that has none of its keys.
+            // A service with this parameter has so far kept its idempotency keys in the default schema. Applying it
+            // would switch to a table without those keys, and retries would run again.
             "schema" | "currentschema" => Some(SCHEMA_IGNORED),
             name => {
                 // Whatever a TLS setting means exactly, its author does not expect plain text.
                 if mentions_tls(name) || name.contains("certificate") {
-                    self.tls.imply(Tls::Required);
+                    self.tls.raise_implied(Tls::Required);
                 }
                 Some(UNSUPPORTED)
             }
@@ -188,6 +202,7 @@ impl<'a> Parameter<'a> {
     fn is_ca_certificate(&self) -> bool {
         let has_ca_name =
             matches!(self.normalized_name.as_str(), "sslrootcert" | "sslca" | "sslcert" | "serversslcert");
+        // A value like `classpath:ca.pem` names a resource of a Java program, and not a file that sqlx could open.
         let is_java_resource = self.value.starts_with("classpath");
         has_ca_name && !is_java_resource
     }

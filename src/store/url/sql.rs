@@ -1,10 +1,16 @@
-//! Converts the database URLs of hosting providers into sqlx connect options.
+//! Converts the database URLs of hosting providers into sqlx connect options, for PostgreSQL and MySQL.
 //!
-//! sqlx ignores the parameters that it does not know, including those that request TLS, and logs their values. So this
-//! module passes on only the parameters that sqlx knows.
+//! Such a URL is often written for another driver, like `jdbc:mysql://host/shop?user=me&useSSL=true`. sqlx ignores the
+//! parameters that it does not know, so it might connect in plain text, and it logs their values. [`Address::read`]
+//! therefore takes these steps:
 //!
-//! The PostgreSQL and MySQL stores and the CLI call [`Address::read`]. It splits the URL, lets [`Parameters`] sort the
-//! query, and has sqlx parse the URL that remains. [`UrlOptions`] covers the differences between the two databases.
+//! 1. It splits the URL into [`UrlParts`], and accepts other drivers' spellings of the scheme and of a Unix socket.
+//! 2. [`Parameters`] sorts the query into what sqlx knows, credentials, and requests for TLS.
+//! 3. sqlx parses a new URL that has only the parameters that it knows.
+//! 4. The credentials and the TLS mode are set on the resulting options.
+//!
+//! [`UrlOptions`] covers the differences between the two databases. No error or warning here may quote a value from the
+//! URL, because a malformed URL can have its password anywhere.
 
 use std::str::FromStr;
 
@@ -75,7 +81,8 @@ impl<O: UrlOptions> Address<O> {
             }
         };
 
-        // sqlx's error may quote the URL, and sqlx logs malformed lines of `.pgpass`. Both can show a password.
+        // sqlx's error may quote the URL, so it is replaced. While parsing, sqlx also logs malformed lines of the
+        // password file `.pgpass`, so `mute` discards its log events.
         let url_for_sqlx = format!("{usual_scheme}://{}?{}", url.location, for_sqlx.join("&"));
         let Ok(mut options) = mute(|| url_for_sqlx.parse::<O>()) else {
             return Err(unreadable(usual_scheme, &format!("name one host, and {ESCAPE_ADVICE}")));
@@ -117,6 +124,8 @@ impl UrlParts {
     /// Splits a URL. Fails unless it has one of `schemes`, and its password ends where the user meant it to.
     fn split(url: &str, schemes: &[&str]) -> Result<Self, String> {
         let usual_scheme = schemes[0];
+        // URL parsers ignore tabs and line breaks. They are removed here too, so the checks below see what sqlx will
+        // see.
         let url = url.trim().replace(['\t', '\n', '\r'], "");
         let after_jdbc = url.strip_prefix("jdbc:");
         let (scheme, rest) = after_jdbc.unwrap_or(&url).split_once("://").unwrap_or_default();
@@ -138,8 +147,12 @@ impl UrlParts {
         })
     }
 
-    /// Rewrites a URL that names a user and a socket but no host, as those of Cloud SQL do, because sqlx needs a host
-    /// after a user.
+    /// Rewrites a URL that names a user and a socket but no host, as those of Cloud SQL do. sqlx needs a host after a
+    /// user, so this inserts `localhost`, over which the socket takes precedence:
+    ///
+    /// ```text
+    /// me@/shop?unix_socket=/run/db   becomes   me@localhost/shop?socket=/run/db
+    /// ```
     ///
     /// A URL without a socket stays invalid. Its host may be missing because of an unset variable, which must not lead
     /// to another database.
@@ -154,7 +167,8 @@ impl UrlParts {
         for parameter in self.query.split('&') {
             let Some(socket) = socket_path(parameter, sqlx_name) else { continue };
 
-            // pg8000 names the socket's file, which ends in the port. sqlx expects the directory and the port.
+            // Python's driver pg8000 names the socket's file, as in `/run/db/.s.PGSQL.5432`. sqlx expects the directory
+            // and the port separately, so that value becomes `/run/db/&port=5432`.
             let socket = socket.replace(".s.PGSQL.", "&port=");
             self.query = self.query.replacen(parameter, &format!("{sqlx_name}={socket}"), 1);
             self.location = format!("{credentials}@localhost{after_credentials}");

@@ -1,10 +1,22 @@
-//! Chooses a TLS mode from the URL parameters of libpq, JDBC, Prisma, and Go, Node.js and Python drivers.
+//! Chooses one TLS mode from the parameters of a database URL, whichever driver that URL was written for.
 //!
-//! sqlx ignores the parameters of other drivers, so it could fall back to plain text although the URL asks for TLS.
-//! `parameters.rs` therefore parses each parameter as a [`Demand`], and collects the results in [`Demands`], which
-//! chooses the mode. If parameters contradict each other, the strictest one wins.
+//! libpq (PostgreSQL's C driver), JDBC, Prisma, and the drivers of Go, Node.js and Python each ask for TLS in their own
+//! words. sqlx ignores most of those, so it could connect in plain text although the URL asks for TLS.
 //!
-//! All names and values in this file are in lower case, and have no punctuation: `verifyfull` stands for `verify-full`.
+//! The first half of this file translates one parameter into a [`Demand`]. In the second half, [`Demands`] collects the
+//! demands of a URL, and chooses the mode. A parameter can *state* a mode, as `sslmode=require` does, or only *imply*
+//! one, as the path of a certificate does. The strictest of them wins, except that a URL whose stated modes all permit
+//! plain text gets what it states:
+//!
+//! | parameters | mode | why |
+//! | --- | --- | --- |
+//! | `sslmode=disable&requireSSL=true` | `Required` | the strictest stated mode wins |
+//! | `sslrootcert=ca.pem` | `VerifyCa` | a CA implies that it is used |
+//! | `sslmode=disable&sslrootcert=ca.pem` | `Off` | an implied mode does not override a stated `Off` |
+//! | `ssl=true` | `Required`, with a warning | drivers differ in whether this verifies the server |
+//! | `ssl=true` after `jdbc:postgresql:` | `VerifyFull` | that driver is known to verify |
+//!
+//! The caller passes names and values in lower case and without punctuation, so `verifyfull` stands for `verify-full`.
 
 // The warnings about the mode that was chosen.
 const ANY_CA: &str = "the URL asks to verify the server's CA but not its host name. sqlx also trusts every public CA, so \
@@ -30,6 +42,8 @@ const USUAL_NEGOTIATION: &str = "is not supported by sqlx, so TLS is required an
 const UNREADABLE_VALUE: Demand = Demand::Substitute { mode: Tls::VerifyFull, problem: UNREADABLE_SETTINGS };
 
 /// The TLS modes, from the weakest to the strictest.
+///
+/// The order of the variants matters, because a mode is chosen with `max` and `min`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tls {
     /// Plain text.
@@ -109,7 +123,8 @@ impl Demand {
         }
     }
 
-    /// Drops the demand if the parameter's value is one like `false` or `prefer`.
+    /// Returns [`Nothing`](Self::Nothing) instead of this demand if the value turns the parameter off or makes it
+    /// optional, as in `requireSSL=false` or `channel_binding=prefer`.
     fn unless_optional(self, value: &str) -> Self {
         if optional_mode(value).is_some() { Self::Nothing } else { self }
     }
@@ -137,6 +152,7 @@ fn parse_ssl(value: &str) -> Demand {
     if is_on(value) {
         return Demand::Switch;
     }
+    // Without its punctuation, the JSON object `{"rejectUnauthorized":false}` reads `rejectunauthorizedfalse`.
     if is_unverified(value) || value.contains("rejectunauthorizedfalse") {
         return Demand::Mode(Tls::Required);
     }
@@ -192,6 +208,8 @@ fn is_off(value: &str) -> bool {
 }
 
 /// What all parameters of one URL ask for.
+///
+/// `None` compares as less than any `Some`, so `max` of two optional modes is the stricter of those that are present.
 #[derive(Debug, Default)]
 pub(super) struct Demands {
     /// The strictest mode that a parameter has asked for.
@@ -225,37 +243,38 @@ impl Demands {
         match demand {
             Demand::SslMode(mode) => {
                 self.has_sslmode = true;
-                self.state(mode);
+                self.raise_stated(mode);
             }
-            Demand::Mode(mode) | Demand::Substitute { mode, .. } => self.state(mode),
+            Demand::Mode(mode) | Demand::Substitute { mode, .. } => self.raise_stated(mode),
             Demand::Switch => {
                 self.has_switch = true;
-                self.state(Tls::Required);
+                self.raise_stated(Tls::Required);
             }
             // A parameter that relaxes the verification makes sense only with TLS, and so implies it.
             Demand::TrustAnyCertificate => {
                 self.switch_meaning = Some(Tls::Required);
-                self.imply(Tls::Required);
+                self.raise_implied(Tls::Required);
             }
             Demand::TrustAnyHostName => {
                 self.switch_meaning = self.switch_meaning.map(|mode| mode.min(Tls::VerifyCa));
-                self.imply(Tls::Required);
+                self.raise_implied(Tls::Required);
             }
             Demand::Nothing => {}
         }
     }
 
     /// Records that a parameter makes sense only with at least this mode.
-    pub(super) fn imply(&mut self, mode: Tls) {
+    pub(super) fn raise_implied(&mut self, mode: Tls) {
         self.implied = self.implied.max(Some(mode));
     }
 
     /// Records that the certificate of a CA is configured.
-    pub(super) fn note_ca(&mut self) {
+    pub(super) fn mark_ca_configured(&mut self) {
         self.has_ca = true;
     }
 
-    /// Returns the mode to use. `default` is sqlx's mode, which `PGSSLMODE` may have raised.
+    /// Returns the mode to use. `default` is the mode that sqlx would use, which the environment variable `PGSSLMODE`
+    /// may have changed.
     pub(super) fn mode(&self, default: Tls) -> Tls {
         let mut stated = self.stated;
         if self.has_switch_without_sslmode() {
@@ -284,7 +303,7 @@ impl Demands {
     }
 
     /// Records that a parameter asks for this mode.
-    fn state(&mut self, mode: Tls) {
+    fn raise_stated(&mut self, mode: Tls) {
         self.stated = self.stated.max(Some(mode));
     }
 

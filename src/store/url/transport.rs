@@ -1,7 +1,10 @@
-//! Diagnoses TLS problems on connecting: a fallback to plain text, or a rejected certificate.
+//! Explains two TLS problems that cannot be seen in a database URL, because they depend on the server.
 //!
-//! Neither problem can be seen in the URL, because both depend on the server. The PostgreSQL and MySQL stores and the
-//! CLI call these functions when they connect.
+//! * By default, sqlx uses TLS if it can, and otherwise silently connects in plain text. Stored responses would then
+//!   cross the network unencrypted. [`plain_text_warning`] detects that.
+//! * If rustls rejects the server's certificate, the error does not say what to do. [`certificate_advice`] does.
+//!
+//! The PostgreSQL and MySQL stores and the CLI call these functions when they connect.
 
 use std::{net::IpAddr, time::Duration};
 

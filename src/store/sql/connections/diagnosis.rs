@@ -1,8 +1,10 @@
-//! Logs why the store cannot connect, and warns about its connection settings.
+//! Tells the operator why a store cannot connect to its database, and warns about its connection settings.
 //!
-//! While a pool retries its logins, it hides their errors, so its callers see only a timeout. A call that has waited
-//! long for a borrowed connection therefore calls [`Connections::diagnose`], which logs in once without a pool. The
-//! warnings about settings come from the methods that set a store up, such as `check`.
+//! If the server refuses connections, a sqlx pool keeps trying, and hides the errors. Its callers see only a timeout,
+//! which says nothing about the cause. So a call that has waited long for a connection calls
+//! [`Connections::spawn_test_login`], which logs in once without a pool, and logs the real error.
+//!
+//! The warnings about settings come from the methods that set a store up, such as `check`.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -58,11 +60,14 @@ impl<DB: Database> Connections<DB> {
         }
     }
 
-    /// Tries a login in the background, and logs why it fails. Does nothing if any call has got a connection since the
-    /// stores' own pool was last replaced.
-    pub(super) fn diagnose(&self) {
+    /// Tries a login in the background, and logs why it fails.
+    ///
+    /// This does nothing if a call has got a connection since the stores' own pool (the *generation*) was last
+    /// replaced. A broken connection replaces that pool, so logins work in that case, and the pools are probably just
+    /// busy.
+    pub(super) fn spawn_test_login(&self) {
         let mut last_login = self.diagnosis.last_login.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.current_generation().has_connected() {
+        if self.current_or_new_generation().has_connected() {
             return;
         }
         if last_login.is_some_and(|started_at| started_at.elapsed() < LOGIN_TIMEOUT) {
@@ -97,6 +102,7 @@ async fn try_login<DB: Database>(options: &<DB::Connection as Connection>::Optio
 pub(crate) fn with_advice(error: Error) -> Error {
     let Some(advice) = certificate_advice(&error).or(missing_tls(&error)) else { return error };
 
+    // sqlx reports a rejected certificate as an I/O error. It becomes a TLS error here, like a missing TLS library.
     match error {
         Error::Io(cause) => Error::Tls(format!("{cause}. {advice}").into()),
         Error::Tls(cause) => Error::Tls(format!("{cause}. {advice}").into()),

@@ -1,8 +1,16 @@
-//! Connections that were opened with the same options, and are retired together.
+//! The stores' own connection pool, which is replaced as a whole when something goes wrong.
 //!
-//! A [`Generation`] is the sqlx pool behind the stores' own connections. [`Connections`](super::Connections) has one at
-//! a time, and replaces it once it is retired or the application's pool has new connect options. Each session holds on
-//! to its generation, so a failure of an old connection cannot retire the new ones.
+//! The PostgreSQL and MySQL stores do not depend on the application's pool, which slow handlers can exhaust. They have
+//! a small pool of their *own*, with the same settings. After a restart of the server or a failover, all connections in
+//! that pool may be dead. So the first failure *retires* the pool, which closes it, and
+//! [`Connections`](super::Connections) creates the next [`Generation`]. It also does so if the application's pool gets
+//! new connect options.
+//!
+//! Whoever uses a connection holds on to the generation that it came from. If an old connection fails late, it
+//! therefore retires only its own generation again, and not the new one.
+//!
+//! A generation's idle connections are in two places: in the sqlx pool, and in [`Kept`]. The latter briefly holds those
+//! that have just been used for a write, which saves the ping with which sqlx takes a connection back.
 
 use std::{
     iter,
@@ -36,17 +44,21 @@ pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// After a failure, the pool is replaced instead of emptied. sqlx pings each returned connection without a timeout, so
 /// an unresponsive connection would keep its slot in the pool.
+///
+/// The atomics here guard no other memory, so they are accessed with `Relaxed`.
 pub(super) struct Generation<DB: Database> {
     /// The pool, or `None` once the generation is retired.
     pool: Arc<Mutex<Option<Pool<DB>>>>,
     /// The connections that are kept out of the pool for the next write.
     pub(super) kept: Arc<Kept<DB>>,
+    /// The application's pool, whose settings this generation has copied.
     pub(super) application: Pool<DB>,
     /// The connect options that the application's pool had when this generation was created.
     application_options: Arc<Options<DB>>,
     /// Whether `application_options` let sqlx log statements.
     pub(super) is_application_logged: bool,
-    /// Whether the connections are opened on the stores' dedicated thread.
+    /// Whether the connections are opened on the stores' dedicated thread. That is the case once several Tokio runtimes
+    /// use the stores, because a socket stalls if the runtime that opened it is blocked.
     pub(super) is_on_store_thread: bool,
     /// How many times a connection was acquired, which shows whether the pool is making progress.
     acquisitions: AtomicUsize,
@@ -67,7 +79,7 @@ impl<DB: Database> Generation<DB> {
         let thread = is_on_store_thread.then(StoreThread::get);
         let _entered = thread.as_ref().map(|thread| thread.0.enter());
 
-        // Statements that are sent as text contain keys and responses, so the stores' own connections log none.
+        // Some of the stores' statements have idempotency keys and responses in their text, so sqlx must not log them.
         let application_options = application.connect_options();
         let quiet_options = (*application_options).clone().disable_statement_logging();
 
@@ -107,7 +119,7 @@ impl<DB: Database> Generation<DB> {
         let acquire = async move {
             let acquisitions_before = generation.acquisitions.load(Ordering::Relaxed);
             let acquired = generation.pool().ok_or(Error::PoolClosed)?.acquire().await;
-            generation.note_result(&acquired, acquisitions_before);
+            generation.count_or_retire(&acquired, acquisitions_before);
             acquired
         };
 
@@ -118,8 +130,9 @@ impl<DB: Database> Generation<DB> {
         }
     }
 
-    /// Counts an acquired connection, or retires the generation if its pool seems to be stuck.
-    fn note_result(&self, acquired: &Result<PoolConnection<DB>, Error>, acquisitions_before: usize) {
+    /// Counts an acquired connection, or retires the generation if its pool seems to be stuck. `acquisitions_before` is
+    /// the count from when the caller began to wait.
+    fn count_or_retire(&self, acquired: &Result<PoolConnection<DB>, Error>, acquisitions_before: usize) {
         match acquired {
             Ok(_) => {
                 self.acquisitions.fetch_add(1, Ordering::Relaxed);
@@ -141,7 +154,7 @@ impl<DB: Database> Generation<DB> {
         self.has_connected.load(Ordering::Relaxed)
     }
 
-    pub(super) fn note_connected(&self) {
+    pub(super) fn mark_connected(&self) {
         self.has_connected.store(true, Ordering::Relaxed);
     }
 
@@ -161,8 +174,9 @@ impl<DB: Database> Generation<DB> {
         !self.has_idle() && exhausted_at.is_some_and(|exhausted_at| exhausted_at.elapsed() < CONNECT_TIMEOUT)
     }
 
-    /// Records that a connection has failed to open quickly.
-    pub(super) fn note_exhausted(&self) {
+    /// Makes the generation count as [exhausted](Self::is_exhausted) for a while, because a connection has failed to
+    /// open quickly. Calls then try the application's pool first.
+    pub(super) fn mark_exhausted(&self) {
         *self.exhausted_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
@@ -173,7 +187,7 @@ impl<DB: Database> Generation<DB> {
 
     /// Pings the application's idle connections in the background, and closes those that do not respond. Otherwise each
     /// of them would delay a handler's transaction for the pool's whole timeout.
-    pub(super) fn test_application(&self) {
+    pub(super) fn close_dead_in_application_pool(&self) {
         let Ok(runtime) = Handle::try_current() else { return };
         for connection in take_idle(&self.application) {
             runtime.spawn(async {
@@ -206,7 +220,8 @@ fn own_pool<DB: Database>(application: &Pool<DB>, limit: u32, options: Options<D
         .connect_lazy_with(options)
 }
 
-/// Spawns a task that closes `pool` and the `kept` connections when the application's pool closes.
+/// Spawns a task that closes `pool` and the `kept` connections when the application's pool closes. Dropping the
+/// returned set stops that task.
 fn close_with<DB: Database>(
     application: &Pool<DB>,
     pool: Arc<Mutex<Option<Pool<DB>>>>,
@@ -221,8 +236,10 @@ fn close_with<DB: Database>(
     task
 }
 
-/// Closes the kept connections and the pool. The pool is also dropped, because sqlx would keep a connection that was
-/// already being returned.
+/// Closes the kept connections and the pool.
+///
+/// A connection may be on its way back to the pool at this moment, and sqlx would then keep it open even in a closed
+/// pool. So the pool is also taken out of its mutex and dropped.
 fn close<DB: Database>(pool: &Mutex<Option<Pool<DB>>>, kept: &Kept<DB>) {
     kept.close();
 
@@ -243,7 +260,8 @@ pub(crate) fn close_idle<DB: Database>(pool: &Pool<DB>) {
     }
 }
 
-/// Returns the connection if it responds, and closes it otherwise. This must not be cancelled.
+/// Returns the connection if it responds, and closes it otherwise. This must not be cancelled, because a dead
+/// connection would then be handed back to its pool.
 pub(super) async fn ping_or_close<DB: Database>(mut connection: PoolConnection<DB>) -> Option<PoolConnection<DB>> {
     if let Ok(Ok(())) = timeout(PING_TIMEOUT, connection.ping()).await {
         return Some(connection);

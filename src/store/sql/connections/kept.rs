@@ -1,8 +1,14 @@
-//! Briefly keeps a connection out of its pool after a write, to save a ping.
+//! Briefly keeps a connection out of its sqlx pool after a write, to save a ping.
 //!
-//! sqlx pings each connection that is returned to a pool, which would double the number of messages that a store sends.
-//! So a session that has written adds its connection to [`Kept`], and the next call takes it from there. The connection
-//! is still returned soon, so the pool's hooks and maximum lifetime apply to it.
+//! Dropping a `PoolConnection` returns it to its pool, and sqlx then pings it. For a store that sends one statement at
+//! a time, that would double the number of messages. A connection that has just written is known to work. So the store
+//! adds it to [`Kept`] instead, and the next call takes it from there.
+//!
+//! The pool applies its hooks and its maximum lifetime only to connections that come back. So two rules make sure that
+//! each one comes back soon, both after [`KEEP_TIME`]:
+//!
+//! * A connection that is used again and again is no longer kept once it has been out of its pool for that long.
+//! * A timer returns the connections that nobody has taken.
 
 use std::{
     mem,
@@ -16,7 +22,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// A connection may be kept if it left its pool less than this long ago. It then stays idle for at most this long.
+/// How long after leaving its pool a connection may still be kept, and also how long it then stays idle here at most.
 const KEEP_TIME: Duration = Duration::from_millis(250);
 
 /// A connection that is out of its pool.
@@ -69,7 +75,8 @@ impl<DB: Database> Kept<DB> {
         }
         state.is_return_scheduled = true;
 
-        // A runtime that is shutting down drops the task within `spawn`, and the guard then needs the lock.
+        // The lock has to be released before `spawn`. A runtime that is shutting down drops the task right there, and
+        // the drop of its guard would deadlock on the same lock.
         drop(state);
         let guard = ReturnOnDrop(Arc::clone(self));
         runtime.spawn(async move {
@@ -116,7 +123,7 @@ impl<DB: Database> Drop for ReturnOnDrop<DB> {
     fn drop(&mut self) {
         let kept = &self.0;
 
-        // sqlx returns a connection in a task, which it cannot spawn without a runtime.
+        // sqlx returns a connection in a task, which it cannot spawn without a runtime. So the connections are closed.
         if Handle::try_current().is_err() {
             kept.close();
             return;
@@ -127,6 +134,7 @@ impl<DB: Database> Drop for ReturnOnDrop<DB> {
             state.is_return_scheduled = false;
             mem::take(&mut state.connections)
         };
+        // This returns the connections to their pool, after the lock has been released.
         drop(connections);
     }
 }

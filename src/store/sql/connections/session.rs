@@ -1,8 +1,22 @@
-//! A connection that a store has acquired, and the rules for discarding it.
+//! A database connection that a store is using, and the rules for when it may be used again.
 //!
-//! A store calls [`Session::start`] to get the connection, sends its statements under a timeout, and passes the outcome
-//! to [`Session::finish`]. In between, the session is busy. So if the call is cancelled halfway, the session knows that
-//! its connection must not be used again.
+//! A store's call can be cancelled at any `await`, for example in the middle of a transaction. If its connection simply
+//! went back to the pool, the next user would inherit that transaction. So a [`Session`] tracks whether it is *busy*:
+//!
+//! ```text
+//! let connection = session.start()?;                       // busy from here
+//! let outcome = timeout(limit, send(connection)).await;
+//! let result = session.finish(outcome)?;                   // no longer busy
+//! ```
+//!
+//! A connection is either one of the stores' *own*, from a small pool called a [`Generation`], or it is *borrowed* from
+//! the application's pool. The drop of the session decides what becomes of it:
+//!
+//! | the session | its connection |
+//! | --- | --- |
+//! | is busy | is [discarded](Session::discard), which also replaces all own connections |
+//! | has just written on an own connection | is [kept](super::kept) for the next call, which saves a ping |
+//! | any other | returns to its pool |
 
 use std::{io, sync::Arc};
 
@@ -33,6 +47,7 @@ pub(crate) struct Session<DB: Database> {
     has_written: bool,
     /// Whether the statement text must contain no values, because the server may show that text.
     hides_values: bool,
+    /// The own pool that was current when the session began. A borrowed session has it too, to retire it on a failure.
     generation: Arc<Generation<DB>>,
     /// The permit for one of the stores' own connections, or `None` if the connection is borrowed from the application.
     permit: Option<OwnedSemaphorePermit>,
@@ -50,7 +65,7 @@ impl<DB: Database> Session<DB> {
     }
 
     fn new(taken: Taken<DB>, generation: Arc<Generation<DB>>, permit: Option<OwnedSemaphorePermit>) -> Self {
-        generation.note_connected();
+        generation.mark_connected();
         Self {
             connection: Some(taken.connection),
             is_busy: false,
@@ -114,7 +129,7 @@ impl<DB: Database> Session<DB> {
         self.is_busy = true;
     }
 
-    /// Lets the connection be [kept](super::kept) if nothing else is sent on it.
+    /// Records a successful write. If nothing else is sent, the drop then keeps the connection for the next call.
     pub(crate) fn note_written(&mut self) {
         self.has_written = true;
     }
@@ -125,13 +140,14 @@ impl<DB: Database> Session<DB> {
         StoreError::unavailable(io::Error::new(io::ErrorKind::TimedOut, "the database did not respond in time"))
     }
 
-    /// Closes the connection, retires the stores' other connections, and tests those of the application. A restart, a
-    /// failover or a firewall affects all of them.
+    /// Closes the connection, and distrusts all others, because a restart, a failover or a firewall affects them too.
+    ///
+    /// The own pool is retired, so that the next call creates a new one. The application's idle connections are pinged.
     pub(crate) fn discard(&mut self) {
         let Some(mut connection) = self.connection.take() else { return };
         connection.close_on_drop();
         self.generation.retire();
-        self.generation.test_application();
+        self.generation.close_dead_in_application_pool();
     }
 
     /// Returns whether sqlx or the server may log the statement text, in which case the text must contain no values.

@@ -1,8 +1,19 @@
-//! An open transaction, which restores its session however it ends.
+//! An open sqlx transaction that leaves its connection clean, however it ends.
 //!
-//! [`OpenTransaction`] wraps a sqlx transaction, and sends everything that depends on the database through the traits
-//! in `database.rs`. `Attempt::commit` only begins and undoes it. In transactional mode, it also gives each of the
-//! handler's guards a savepoint, and finally commits the handler's writes together with the response.
+//! When a store begins a transaction for the application, it also changes the session, so that no write can commit by
+//! itself if the transaction ends early. sqlx knows nothing of that. Its own rollback would return the changed session
+//! to the pool. So [`OpenTransaction`] wraps sqlx's transaction, and *restores the session* even when it is dropped.
+//!
+//! The first `impl` block serves all such transactions. The second serves *transactional mode*, in which the
+//! idempotency layer commits a handler's writes together with its response. There, the handler writes through a series
+//! of *guards*. A guard's `commit` sends nothing, and only says that its writes are to be kept. [`Uncommitted`] tracks
+//! the rest:
+//!
+//! | event | `uncommitted` afterwards | how the latest guard's writes would be undone |
+//! | --- | --- | --- |
+//! | the first guard starts | `All` | by rolling back the whole transaction |
+//! | a guard commits | `Nothing` | they are kept |
+//! | a later guard starts | `SinceSavepoint` | by returning to the savepoint that was set for it |
 
 use std::sync::Arc;
 
@@ -24,15 +35,17 @@ const RETURN_TO_SAVEPOINT: &str = "rollback to savepoint tower_idempotency_guard
 
 const NOT_ENDED: &str = "the transaction is there until it is being ended";
 
-/// An open transaction. If it is dropped, it is undone in the background, because sqlx would roll it back without
-/// restoring the session.
+/// An open transaction. If it is dropped, it is rolled back and its session is restored in the background.
+///
+/// `S` is the code for its database. The default is the trait of transactional mode.
 pub(crate) struct OpenTransaction<DB: Database, S: Sessions<DB> + ?Sized = dyn Transact<DB>> {
     /// Always `Some` until the transaction is being ended.
     transaction: Option<Transaction<'static, DB>>,
     database: Arc<S>,
-    /// The write count at the start of the transaction, if the engine may ask whether it has written.
+    /// What `Transact::count_writes` returned at the start, or `None` if it was not called.
     writes_at_start: Option<i64>,
-    /// The writes of the latest guard, until that guard commits them.
+    /// The writes of the latest guard, until that guard commits them. `Shared::begin` sets this to `All`, and
+    /// `TransactionGuard::commit` to `Nothing`.
     pub(super) uncommitted: Uncommitted,
     /// Whether the savepoint of an earlier guard is known to exist.
     has_savepoint: bool,
@@ -50,8 +63,10 @@ pub(super) enum Uncommitted {
 }
 
 impl<DB: Database, S: Sessions<DB> + ?Sized> OpenTransaction<DB, S> {
-    /// Begins a transaction. If the store has moved to its thread, the transaction begins there, because a connection
-    /// depends on the runtime that opens it.
+    /// Begins a transaction.
+    ///
+    /// A store that several Tokio runtimes use does its work on a dedicated thread. The transaction then begins there
+    /// too, because it may open a connection, which stalls whenever the runtime that opened it is blocked.
     pub(crate) async fn begin(database: Arc<S>) -> Result<Self, sqlx::Error> {
         let store_thread = database.home().and_then(Home::thread);
         let sessions = Arc::clone(&database);
@@ -67,7 +82,8 @@ impl<DB: Database, S: Sessions<DB> + ?Sized> OpenTransaction<DB, S> {
         };
         let Some(store_thread) = store_thread else { return begin.await };
 
-        // Unlike a `JoinHandle`, a `JoinSet` stops its task when it is dropped.
+        // If this call is dropped, the `JoinSet` stops its task. `finish_or_close` then continues in the background,
+        // where it also gives up on a dead connection.
         let mut task = JoinSet::new();
         task.spawn_on(async move { finish_or_close(sessions.server(), begin).await }, &store_thread.0);
         let joined = task.join_next().await.expect("the set has a task");
@@ -144,17 +160,18 @@ impl<DB: Database> OpenTransaction<DB> {
         Ok(())
     }
 
-    /// Completes the record and commits, or rolls back. This must not be cancelled.
+    /// Stores the response (`completion`) and commits, or rolls back. This must not be cancelled.
     ///
-    /// `is_awaited` returns whether the layer is still waiting for the result. If it is not, this does not commit. The
-    /// layer may already have read the record as in flight, and relies on it staying uncompleted.
+    /// `is_awaited` returns whether the layer is still waiting for the result. If the layer has timed out, this rolls
+    /// back. The layer may already have checked that no response is stored, and a late commit would contradict that.
     ///
-    /// Every error is retryable, because another transaction may accept the response.
+    /// Every error is converted to `unavailable`, which invites a retry, because another transaction may succeed.
     pub(super) async fn commit(
         mut self,
         completion: &Call,
         is_awaited: impl Fn() -> bool + Send,
     ) -> Result<Committed, StoreError> {
+        // The last guard may have been dropped without `commit`, and its writes must not be committed here.
         if let Err(error) = self.return_to_savepoint().await {
             return Err(self.database.to_store_error(error).into_unavailable());
         }
@@ -164,6 +181,7 @@ impl<DB: Database> OpenTransaction<DB> {
 
         // From here on, this function ends the transaction itself, so the drop of `self` must not undo it.
         let transaction = self.transaction.take().expect(NOT_ENDED);
+        // The arms that return have committed, or have tried to. All others continue to the rollback below.
         let outcome = match written {
             #[cfg(any(feature = "mysql", feature = "postgres"))]
             Ok(Completion::Committed) => return Ok(Committed::Applied),

@@ -1,8 +1,14 @@
-//! The state of a run's transaction, which the handler and the layer share.
+//! The state of the transaction that a handler and the idempotency layer share.
 //!
-//! The open transaction lies in a slot behind an async mutex. The handler's `TransactionGuard` holds that mutex while
-//! it exists, and the layer (`run.rs`) takes the transaction out of the slot when the run ends. Both sides report to
-//! the [`TransactionMonitor`], from which the engine learns how the transaction was used.
+//! In *transactional mode*, a handler's writes commit together with its stored response. One execution of the handler
+//! is a *run*. The run's open transaction lies in a [`Slot`] behind an async mutex, and two parties reach for it:
+//!
+//! * The handler calls `SqlTransaction::start`, which locks the slot and returns the lock as a *guard*. The guard's
+//!   `commit` only marks its writes as kept. A handler can use several guards, one after another.
+//! * The layer takes the transaction out of the slot when the run ends, and commits it or rolls it back.
+//!
+//! The layer does not see what the handler does with a guard. So this file reports to a [`TransactionMonitor`], which
+//! the layer reads: whether the transaction is open, and whether it has failed.
 
 use std::{
     sync::{
@@ -41,14 +47,15 @@ pub(super) type Slot<DB> = Option<OpenTransaction<DB>>;
 pub(super) struct Shared<DB: Database> {
     pub(super) database: Arc<dyn Transact<DB>>,
     pub(super) id: RecordId,
-    /// The [fencing token](../../../../ARCHITECTURE.md#glossary) that the run had when the transaction was prepared.
+    /// The value that proves that this run owns the row `id`, as it was when the transaction was prepared.
     pub(super) token: Token,
-    /// Set before the layer ends the transaction. A transaction that begins or is handed back later is rolled back.
+    /// Set before the layer tries to take the transaction. If a guard holds the slot then, that guard's drop sees this
+    /// flag and rolls back. Each side writes first and then reads what the other writes, hence `SeqCst`.
     has_run_ended: AtomicBool,
     /// Set if the server or the driver has ended the transaction. The run then cannot begin another, and commits
     /// nothing.
     is_lost: AtomicBool,
-    /// Whether the engine may ask if the transaction has written.
+    /// Whether the layer may ask if the transaction has written, which needs a count of writes from its start.
     counts_writes: bool,
     pub(super) monitor: TransactionMonitor,
     pub(super) slot: Arc<Mutex<Slot<DB>>>,
@@ -74,7 +81,14 @@ impl<DB: Database> Shared<DB> {
         }
     }
 
-    /// Locks the slot. If a guard exists, this waits until it is dropped, and fails if it is idle or deadlocked.
+    /// Locks the slot. If a guard exists, this waits until that guard is dropped.
+    ///
+    /// A handler that calls `start` while it still holds a guard would wait here forever. So the wait is interrupted at
+    /// intervals to look at the existing guard:
+    ///
+    /// * If it has been used since the last look, the wait continues.
+    /// * If it has been unused for [`IDLE_GUARD_TIMEOUT`], the call fails.
+    /// * If the handler is waiting for nothing but this call, the call fails at once.
     pub(super) async fn lock(&self) -> Result<OwnedMutexGuard<Slot<DB>>, sqlx::Error> {
         let mut known_uses = self.monitor.activity().uses;
         let mut last_used_at = Instant::now();
@@ -96,13 +110,14 @@ impl<DB: Database> Shared<DB> {
             if last_used_at.elapsed() >= IDLE_GUARD_TIMEOUT {
                 break;
             }
-            // If the run's work waits only for this call, it will never drop the guard. A spawned task still could.
+            // The monitor can tell whether the handler waits only for this call, but it cannot see spawned tasks. If
+            // one of those has used the transaction, it may hold the guard and still drop it.
             if !is_used_by_spawned_task && self.monitor.is_deadlocked().await {
                 break;
             }
         }
 
-        // The guard may have been dropped in the very poll that found nothing else to wait for.
+        // One last try, because the handler may have dropped the guard during the check above.
         if let Ok(slot) = Arc::clone(&self.slot).try_lock_owned() {
             return Ok(slot);
         }
@@ -115,21 +130,24 @@ impl<DB: Database> Shared<DB> {
     /// Begins the transaction in an empty slot.
     pub(super) async fn begin(&self, slot: &mut Slot<DB>) -> Result<(), sqlx::Error> {
         // If the call were cancelled halfway, its connection could return to the pool with an open transaction or with
-        // changed settings.
+        // changed settings. `finish_or_close` lets the work continue in the background instead.
         let begin = OpenTransaction::begin_counting(Arc::clone(&self.database), self.counts_writes);
         let begun = finish_or_close(self.database.server(), begin).await;
         self.monitor.set_failed(begun.is_err());
 
         let transaction = slot.insert(begun?);
+        // This is the first guard, so undoing its writes means rolling the whole transaction back.
         transaction.uncommitted = Uncommitted::All;
 
+        // `hold` tells the layer which of its own writes would conflict with this transaction. `roll_back` resets both
+        // values.
         self.monitor.activity().hold = self.database.hold();
         self.monitor.activity().is_open = true;
         Ok(())
     }
 
-    /// Marks the transaction as lost if the driver has ended it, as sqlx does when a nested `begin` fails or is
-    /// dropped. The handler's next write would otherwise commit by itself.
+    /// Marks the transaction as lost, and blocks further statements, if sqlx has ended it. sqlx does that when a nested
+    /// `begin` fails or is dropped. The handler's next write would otherwise commit by itself.
     pub(super) fn detect_early_end(&self, connection: &mut DB::Connection) {
         if !connection.is_in_transaction() && !self.is_lost() {
             self.set_lost();
@@ -146,7 +164,7 @@ impl<DB: Database> Shared<DB> {
 
         let Some(transaction) = slot else { return Ok(()) };
         let undone = transaction.return_to_savepoint().await;
-        // The savepoint ends only with its transaction, so the writes of earlier guards are gone too.
+        // If the savepoint cannot be reached, its transaction is gone, and so are the writes of earlier guards.
         if undone.is_err() {
             self.set_lost();
         }
@@ -189,7 +207,7 @@ impl<DB: Database> Shared<DB> {
         self.is_lost.load(Ordering::SeqCst)
     }
 
-    /// Records that the server or the driver has ended the transaction, and tells the engine.
+    /// Records that the server or the driver has ended the transaction, and tells the layer.
     pub(super) fn set_lost(&self) {
         self.is_lost.store(true, Ordering::SeqCst);
         self.monitor.set_failed(true);
