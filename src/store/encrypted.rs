@@ -1,11 +1,20 @@
-//! A store wrapper that encrypts responses, step lists and receipts.
+//! A store wrapper that encrypts what a request leaves in the database.
 //!
-//! [`EncryptedStore`] encrypts these values on their way to the inner store, and decrypts them on their way back.
-//! [`RecordCipher`] does the cryptography, and binds each ciphertext to its scope, key, status and
-//! [fencing token](../../ARCHITECTURE.md#glossary).
+//! Responses often contain personal data or credentials. [`EncryptedStore`] encrypts each value on its way to the inner
+//! store, and decrypts it on its way back. [`RecordCipher`] does the cryptography. It binds each ciphertext to its
+//! record's ID and to a [`Token`], so a value that is copied elsewhere cannot be decrypted there.
 //!
-//! An encrypted value is a *sealed* [`StoredResponse`], which has its own kind in the stored format. If a layer without
-//! the wrapper finds one, it reports the record as damaged. It neither replays the ciphertext nor runs the request.
+//! There are three kinds of value, which all have the type [`StoredResponse`]:
+//!
+//! | value | what it is | bound to |
+//! | --- | --- | --- |
+//! | response | what a retry gets again | the unique token of the request that has stored it |
+//! | step list | the calls to other services that the request has made so far, with their results | [`steps_token`] |
+//! | receipt | the proof that one of the request's transactions has committed, with its result | [`receipts_token`] |
+//!
+//! An encrypted value is called *sealed*, and an unencrypted one *plain*. The stored format shows which of the two a
+//! value is. So a process without the wrapper reports a sealed record as damaged, and neither replays the ciphertext
+//! nor runs the request again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -99,7 +108,9 @@ use cipher::RecordCipher;
 pub struct EncryptedStore<S> {
     store: S,
     keys: Arc<EncryptionKeys>,
+    /// Whether unencrypted values may be read.
     accept_plain: bool,
+    /// Whether new values are written unencrypted. This implies `accept_plain`.
     write_plain: bool,
 }
 
@@ -156,7 +167,8 @@ impl<S> EncryptedStore<S> {
         self.cipher(id, token).encrypt(value)
     }
 
-    /// Encrypts a step list. Its version stays readable, because the inner store compares versions.
+    /// Encrypts a step list. Its version number stays readable, because the inner store compares versions to ignore a
+    /// delayed write of an older list.
     fn encrypt_steps(&self, id: &RecordId, steps: &StoredResponse) -> Result<StoredResponse, StoreError> {
         let sealed = self.encrypt(id, steps_token(), steps)?;
         match steps.version() {
@@ -190,7 +202,8 @@ impl<S> EncryptedStore<S> {
             (Ok(decrypted), _) => *steps = decrypted,
             (Err(error), OnUnreadableSteps::Fail) => return Err(error),
             (Err(_), OnUnreadableSteps::ReturnSealed) => {
-                // Unencrypted steps may be forged, so no run may read them.
+                // Someone with write access could have forged an unencrypted list, to make a retry skip a charge. So
+                // such a list is replaced by one that no retry can read either.
                 if !steps.is_sealed() {
                     *steps = sealed_placeholder(steps);
                 }
@@ -199,7 +212,8 @@ impl<S> EncryptedStore<S> {
         Ok(record)
     }
 
-    /// Decrypts receipts. A receipt that cannot be decrypted is returned sealed, so that no run can use it.
+    /// Decrypts receipts. One that cannot be decrypted is replaced by a sealed placeholder, so the caller sees that it
+    /// exists but cannot use it.
     fn decrypt_receipts(&self, id: &RecordId, receipts: &[StoredResponse]) -> Vec<StoredResponse> {
         receipts
             .iter()
@@ -213,17 +227,19 @@ impl<S> EncryptedStore<S> {
 enum OnUnreadableSteps {
     /// The store call fails.
     Fail,
-    /// The record is returned with a sealed step list. No run can use the steps, but an operator can still settle or
-    /// release the record.
+    /// The record is returned with a sealed step list. No retry can use the steps, but an operator who has lost the
+    /// encryption key can still give the record a response or delete it.
     ReturnSealed,
 }
 
-/// Returns the token to which step lists are bound. It is constant, because steps outlive the claim that wrote them.
+/// Returns the token to which step lists are bound. It is constant, because a retry has a new token, and must still
+/// read the steps of earlier attempts. Changing it would make stored lists unreadable.
 fn steps_token() -> Token {
     Token::from_uuid(Uuid::nil())
 }
 
-/// Returns the token to which receipts are bound. It is constant, because receipts outlive the claim that wrote them.
+/// Returns the token to which receipts are bound, which is constant so that retries can read them. It differs from
+/// [`steps_token`], so a receipt cannot pass for a step list. Changing it would make stored receipts unreadable.
 fn receipts_token() -> Token {
     Token::from_uuid(Uuid::max())
 }
@@ -242,8 +258,9 @@ impl<S: Store> Store for EncryptedStore<S> {
             Claimed::Existing(record) => record,
         };
 
-        // Only a retry needs the steps. A retry's first claim replaces no token, whereas the claim with which an
-        // operator settles a record always does.
+        // A retry needs the steps, so it has to fail if they are unreadable. An operator does not need them. The two
+        // differ in `replaces`, the token of an interrupted request whose record the caller wants: a retry does not
+        // know that token at its first claim, whereas an operator has looked it up.
         let on_unreadable_steps = match claim.replaces {
             None => OnUnreadableSteps::Fail,
             Some(_) => OnUnreadableSteps::ReturnSealed,

@@ -1,10 +1,13 @@
 //! The error that every store method returns.
 //!
-//! The engine reacts to the [`Kind`] of a [`StoreError`]. The database stores also attach a [`Retry`] to an error,
-//! which says whether they resend the call before they report the failure.
+//! A [`StoreError`] answers three separate questions:
 //!
-//! The cause of an error usually comes from a driver, and may quote a key or a body. [`Unfit`] and [`Diagnosed`] are
-//! causes that this crate creates itself, and whose text `observe/cause.rs` therefore logs in full.
+//! * **What should the caller do?** Its [`Kind`] says so. For example, a request may be retried if the store is
+//!   unavailable, but must not run again if its record is damaged.
+//! * **Should the store itself try again first?** The database stores send many calls together as a *batch*, and one
+//!   call can make the whole batch fail. They attach a [`Retry`] to the error, which says how to resend.
+//! * **May the cause be logged?** A driver's message may quote an idempotency key or a response body. [`Unfit`] and
+//!   [`Diagnosed`] are causes whose text this crate has written itself, so `observe/cause.rs` logs them in full.
 
 use std::{error::Error as StdError, fmt, sync::Arc};
 
@@ -137,13 +140,14 @@ impl StoreError {
         self.retry
     }
 
-    /// Makes the error retryable. After a transaction has failed, the same write may succeed in a new transaction.
+    /// Changes the kind to "unavailable", which tells the caller that a retry may succeed. This is for a write whose
+    /// transaction has failed, because the same write may succeed in a new one.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
     pub(crate) fn into_unavailable(self) -> Self {
         Self { kind: Kind::Unavailable, ..self }
     }
 
-    /// Makes the error a rejection, for a write whose own values would make every retry fail too.
+    /// Changes the kind to "rejected", for a write whose own values would make every retry fail too.
     #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
     pub(crate) fn into_rejected(self) -> Self {
         Self { kind: Kind::Rejected, ..self }
@@ -159,7 +163,8 @@ impl StoreError {
         }
     }
 
-    /// Returns whether the cause is an [`Unfit`], which means that the call was never sent.
+    /// Returns whether the cause is an [`Unfit`]. The call was then refused before it was sent, so it has written
+    /// nothing.
     pub(crate) fn is_unfit(&self) -> bool {
         self.unfit_cause().is_some()
     }
@@ -190,10 +195,10 @@ impl StdError for StoreError {
     }
 }
 
-/// A fault that an operator has to correct, such as a command that does not apply to its record, or a Redis server that
-/// may evict records.
+/// The reason why a call was refused before it was sent, in words for the operator who has to correct that.
 ///
-/// A [`StoreError`] with this cause displays the cause's text instead of its own.
+/// Examples are an operator's command that does not apply to its record, and a Redis server that is configured to evict
+/// records. A [`StoreError`] with this cause displays the cause's text instead of its own.
 #[derive(Debug)]
 pub(crate) struct Unfit(pub(crate) String);
 

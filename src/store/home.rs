@@ -1,13 +1,15 @@
-//! Moves a store's work to a dedicated thread if several runtimes call it.
+//! Moves a store's work to a dedicated thread if several Tokio runtimes call it.
 //!
-//! A task runs only on its own runtime, and a socket is driven only by the runtime that opened it. If runtimes shared
-//! batches and connections, a runtime that blocks or shuts down would stall the others. This matters for actix-web,
-//! which has one runtime per worker.
+//! actix-web has one runtime per worker, and all workers share one store. Suppose that worker A has opened the store's
+//! database connection, and then a handler blocks that worker. A socket is driven only by the runtime that opened it,
+//! so the store calls of all other workers would stall too. The same happens if A shuts down.
 //!
-//! Each SQL or Redis store therefore has a [`Home`], through which it runs its work. As soon as a second runtime calls,
-//! the store moves permanently to the [`StoreThread`], which runs no handlers. The store starts there with new queues
-//! and connections, because the first runtime may already be blocked. A program with one runtime never switches
-//! threads.
+//! Each SQL or Redis store therefore has a [`Home`], which remembers the first runtime that calls the store. As soon as
+//! a second runtime calls, the store *moves*: from then on, it works on the [`StoreThread`], which runs no handlers.
+//! The store starts there with new queues and connections, because the first runtime may already be blocked. A program
+//! with one runtime never switches threads.
+//!
+//! Every method of `Home` except `has_moved` registers the caller's runtime, and so can cause the move.
 
 use std::{
     future::pending,
@@ -32,7 +34,8 @@ use super::StoreError;
 #[derive(Debug)]
 pub(crate) struct Home {
     first_runtime: OnceLock<runtime::Id>,
-    /// Whether a second runtime has called the store. This is never reset.
+    /// Whether a second runtime has called the store. This is never reset. `Relaxed` suffices, because the flag
+    /// publishes no other data.
     has_moved: AtomicBool,
 }
 
@@ -56,7 +59,8 @@ impl Default for Home {
 }
 
 impl Home {
-    /// Records the caller's runtime, and moves the store if that is not the first. Returns whether the store has moved.
+    /// Registers the caller's runtime, and **moves the store** if that is not the first one. Returns whether the store
+    /// has moved, now or earlier. A caller outside of any runtime changes nothing.
     pub(crate) fn note_caller(&self) -> bool {
         if self.has_moved() {
             return true;
@@ -77,7 +81,8 @@ impl Home {
         self.has_moved.load(Ordering::Relaxed)
     }
 
-    /// Records the caller's runtime, and returns the store thread if the store has moved there.
+    /// Registers the caller's runtime, which may move the store. If the store has moved, returns the store thread, and
+    /// **starts it** if necessary. `None` means that the work stays on the caller's runtime.
     pub(crate) fn thread(&self) -> Option<StoreThread> {
         let has_moved = self.note_caller();
         if !has_moved {

@@ -1,11 +1,18 @@
-//! Reads and writes the states that a record stores as a lifetime, so that they need no column.
+//! Encodes the state of an interrupted request in the time for which its record is kept.
 //!
-//! The *lifetime* is the time for which an abandoned record is kept after its [lease](../../ARCHITECTURE.md#glossary).
-//! Lifetimes of 50 years or more are *markers*, each of which stands for a state. So code that changes a lifetime also
-//! changes the record's state.
+//! A request owns the record of its idempotency key for a limited time, the *lease*. If the process dies, the lease
+//! ends, and the record is *abandoned*. The store then keeps it for a further time, its *lifetime* (the field
+//! [`Lease::unsettled`]). The *recovery scan*, a background task, lists abandoned records. If the request has left
+//! *work* to finish, such as a charge without its booking, the scan calls a recovery function that the application
+//! provides.
 //!
-//! The engine and the recovery scan see these states as a [`Kept`], which this module converts to a [`Lease`] and from
-//! a listed [`Summary`]. All of these values are stored data:
+//! The scan has to know why a record is being kept, but stores have no column for that. So lifetimes of 50 years or
+//! more, which nobody needs literally, are *markers* that stand for a state. For example, a lifetime of 100 years means
+//! "keep until the work is finished". A listing that shows "abandoned for 1 hour, expires in 100 years less 1 hour"
+//! adds up to that marker again. **Code that changes a lifetime therefore also changes the record's state.**
+//!
+//! Other modules see the state as a [`Kept`]. Existing records contain the following values, so none may change its
+//! meaning. The last column is the release of this crate that first wrote the value.
 //!
 //! | years | state | since |
 //! | --- | --- | --- |
@@ -32,7 +39,8 @@ const UNTIL_FINISHED_ON_REDIS: Duration = years(99);
 const LONG_RETENTION: Duration = years(150);
 const WITHOUT_WORK: Range<Duration> = years(160)..years(210);
 
-/// The states that have one fixed marker each.
+/// The states that have one fixed marker each. A new state of that kind has to be added here, or it is read back as
+/// [`Kept::ForEver`].
 const FIXED_MARKERS: [Kept; 6] = [
     Kept::UntilFinished,
     Kept::ForLongRetention,
@@ -52,51 +60,59 @@ pub(crate) const LATE_RETRIES: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// The range, from now, that contains the `purge_at` of a record which a SQL store has *marked* for the recovery scan.
 ///
-/// The purge's index finds these records without reading any others, and completing a record removes its mark. The
-/// range is deliberately unusual, because completed records with such a retention would look marked too.
+/// `purge_at` is the indexed column by which a SQL store finds the rows to delete. It is separate from the lifetime.
+/// Setting it to a time in this range lets the scan find unfinished records through that index, without reading any
+/// others. Completing a record removes its mark. The range is deliberately unusual, because a response that is kept for
+/// that long would look marked too.
 pub(crate) const MARKED: Range<Duration> = years(61)..years(68);
 
 /// The time until the `purge_at` of a record that has just been marked. It stays within [`MARKED`] for six years.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 const NEW_MARK: Duration = years(67);
 
-/// How long an abandoned record is kept, from shortest to longest.
+/// How long an abandoned record is kept.
+///
+/// The variants have to stay ordered from shortest to longest, because callers combine two states with `max`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kept {
     /// The record expires after this time.
     For(Duration),
-    /// The record is kept until its work is finished, because that work may be partially completed.
+    /// The record is kept until its work is finished, because the request may have stopped halfway.
     ///
-    /// A TTL is unsafe, because a receipt cannot extend its record's life, and a service may be down for any time.
-    /// Unlike with `ForEver`, the recovery scan may remove the record if it has no steps.
+    /// A TTL would be unsafe, because the service may be down for any time. Nor can the TTL be lifted once there is
+    /// work: a transaction of the application leaves its proof in another table, and does not change this record.
+    /// Unlike with `ForEver`, the recovery scan may delete the record if it finds no work.
     UntilFinished,
-    /// The record has a retention that is long enough to be mistaken for a marker.
+    /// The user has configured a real lifetime of 50 years or more. It is replaced by this marker, so that it cannot be
+    /// mistaken for another one.
     ForLongRetention,
     /// The record is kept until its work is finished, but the recovery scan deletes it after this time if it has no
     /// work to finish.
     ///
-    /// A record with a real expiry could not be [marked](MARKED), so the scan would take hours to find a blocked key in
-    /// a large table.
+    /// This is for a request whose retries are rejected after a crash, which the scan has to report. With an ordinary
+    /// TTL, the record could not be [marked](MARKED), and the scan would take hours to find it in a large table.
     WithoutWork(Duration),
     /// The record is kept because no recovery can finish its work.
     Stuck(Stuck),
-    /// The record is kept until its key is settled.
+    /// The record never expires. It is kept until someone, usually an operator, resolves it.
     ForEver,
 }
 
-/// Why no recovery can finish a key's work.
+/// Why no recovery function can finish a record's work, so that it needs a retry or an operator.
 ///
-/// The reason is stored as a lifetime, so that setting it rewrites no steps, and every claim removes it. Each value is
-/// that lifetime in years. A reason can only replace one with a lower value.
+/// Each value is the marker's lifetime in years. The next request that takes the record sets a new lifetime, and so
+/// clears the reason. The order matters too: the scan replaces a reason only by a higher one, so that instances with
+/// different options do not keep overwriting each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stuck {
     /// No recovery function is responsible for the work.
     NoRecovery = 211,
-    /// An unfinished step is too old to be called again.
+    /// A call to another service has an unknown outcome, and is too old to repeat, because that service may no longer
+    /// recognize it as a duplicate.
     StepTooOld = 212,
     /// The key may not run again, because of `OnAbandoned::Refuse` or a refusal from `OnAbandoned::ask`.
     Blocked = 213,
-    /// An operator has settled a step with a result of the wrong type.
+    /// An operator has entered the result of a call by hand, and that result has the wrong type.
     WrongResult = 214,
 }
 
@@ -137,6 +153,7 @@ impl Kept {
             Self::UntilFinished => UNTIL_FINISHED,
             Self::ForLongRetention => LONG_RETENTION,
             Self::WithoutWork(time) => {
+                // A longer time would leave the range, and be read back as another state.
                 let longest_time = WITHOUT_WORK.end - WITHOUT_WORK.start - TOLERANCE;
                 if time < longest_time { WITHOUT_WORK.start + round_up_to_minutes(time) } else { LONG_RETENTION }
             }
@@ -192,13 +209,15 @@ pub(crate) fn purge_after(unsettled: Duration) -> Duration {
     if unsettled >= UNTIL_FINISHED { NEW_MARK } else { unsettled }
 }
 
-/// Returns the lifetime as Redis stores it.
+/// Returns the lifetime as Redis stores it. Releases up to 0.1.5 wrote 100 years there to mean "forever", and such
+/// records may still exist. So on Redis, "until finished" is written as 99 years.
 #[cfg(feature = "redis")]
 pub(super) fn to_redis(unsettled: Duration) -> Duration {
     if unsettled == UNTIL_FINISHED { UNTIL_FINISHED_ON_REDIS } else { unsettled }
 }
 
-/// Converts the TTL of a Redis record with the lifetime `stored` into the time that the other stores would report.
+/// Undoes [`to_redis`]: converts the TTL of a Redis record with the lifetime `stored` into the time that the other
+/// stores would report.
 #[cfg(feature = "redis")]
 pub(super) fn from_redis(stored: Duration, ttl: Duration) -> Duration {
     match stored {

@@ -1,18 +1,23 @@
-//! An in-memory store that is sharded, bounded and needs no background task.
+//! A store that keeps its records in memory, within fixed limits, and without a background task.
 //!
-//! The hash of a record's ID selects its [`Shard`]. A call for one record locks that shard, reads the clock and calls
-//! one of the shard's methods, which makes the call atomic. The clock is read under the lock, so that no record appears
-//! to have been created in the future.
+//! A *record* says which request owns an idempotency key, and later holds that request's response. With a single lock,
+//! all requests would wait for each other, so the records are spread over [`Shard`]s by the hash of their ID. A call
+//! for one record locks its shard, reads the clock, and calls the shard's method of the same name. The clock is read
+//! under the lock, so that no record appears to have been created in the future.
 //!
-//! This file has the work that spans shards: removing expired records, evicting and listing. The limits apply to the
-//! whole store, so all shards count their records in one [`Room`].
+//! This file has the work that spans shards. Each *claim*, the call with which a request takes its key, also removes a
+//! few expired records. If the store is full, the claim looks for space in all shards. The limits apply to the whole
+//! store, so all shards count their records in one [`Room`].
 
 mod content;
+mod entry;
 mod expiries;
 #[cfg(all(test, shuttle))]
 mod interleavings;
+mod listing;
 mod room;
 mod shard;
+mod table;
 
 use std::{fmt, sync::PoisonError, time::Duration};
 
@@ -28,17 +33,15 @@ use self::{
 };
 use crate::{
     response::StoredResponse,
-    store::{
-        Claim, Claimed, Cursor, Fenced, Filter, Inspect, Keeping, Lease, Page, Record, RecordId, Store, StoreError,
-        Token, scan::Part,
-    },
+    store::{Claim, Claimed, Fenced, Inspect, Lease, Record, RecordId, Store, StoreError, Token},
     task::sync::{
         Mutex, MutexGuard,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
 
-/// The number of shards, each with its own lock. Shuttle gets only two, so that it explores contended interleavings.
+/// The number of shards, each with its own lock. The concurrency tests (`cfg(shuttle)`) use only two, so that their
+/// threads often need the same lock.
 const SHARDS: usize = if cfg!(shuttle) { 2 } else { 64 };
 
 /// The maximum number of expired records that a claim removes from its own shard, and again from one other shard.
@@ -92,7 +95,8 @@ const DEFAULT_MAX_BYTES: usize = 1 << 30;
 #[doc(alias = "InMemoryStore")]
 pub struct MemoryStore {
     shards: Box<[Mutex<Shard>]>,
-    /// Counts up to select the shard, besides its own, from which the next claim removes expired records.
+    /// Counts up to select the shard, besides its own, from which the next claim removes expired records. Any shard
+    /// will do, so the counter needs no memory ordering.
     next_shard_to_clean: AtomicUsize,
     /// The time from which each [`Moment`] counts.
     created_at: Instant,
@@ -250,7 +254,8 @@ impl MemoryStore {
         self.evict_first_to_expire()
     }
 
-    /// Tries to evict the completed record that would expire first. Returns `false` if no shard has a candidate.
+    /// Tries to delete the completed record that would expire first. Returns whether there was such a candidate, so
+    /// that a claim should try again.
     fn evict_first_to_expire(&self) -> bool {
         let candidates = (0..SHARDS).filter_map(|index| {
             let expires_at = self.lock_shard(index).first_completed_expiry()?;
@@ -258,34 +263,11 @@ impl MemoryStore {
         });
         let Some((expires_at, index)) = candidates.min() else { return false };
 
-        // The candidate may be gone by now. The claim then tries again, and finds either room or the next candidate.
-        let _evicted = self.lock_shard(index).evict(expires_at, &self.room);
+        // Another call may have removed the candidate by now. The claim still tries again, and finds either room or the
+        // next candidate. The binding keeps the record alive until the lock is released, so freeing it delays no other
+        // call.
+        let _evicted = self.lock_shard(index).evict_first_completed(expires_at, &self.room);
         true
-    }
-
-    /// Adds about `limit` records of one shard to a page, under one lock, and advances `position` beyond them.
-    ///
-    /// Returns how many records were read. That may exceed `limit`, because records with the same hash stay together.
-    fn list_chunk(
-        &self,
-        position: &mut ListPosition,
-        limit: usize,
-        filter: &Filter,
-        page: &mut Page,
-    ) -> Result<usize, StoreError> {
-        let mut shard = self.lock_shard(position.shard_index);
-        let now = self.now();
-        let entries = shard.list(position.next_hash, limit);
-        for entry in &entries {
-            page.add(filter, entry.summary(now))?;
-        }
-
-        let next_hash = entries.last().and_then(|last| last.hash().checked_add(1));
-        *position = match next_hash {
-            Some(next_hash) => ListPosition { shard_index: position.shard_index, next_hash },
-            None => ListPosition { shard_index: position.shard_index + 1, next_hash: 0 },
-        };
-        Ok(entries.len())
     }
 }
 
@@ -410,66 +392,5 @@ impl Store for MemoryStore {
 
     fn is_in_memory(&self) -> bool {
         true
-    }
-}
-
-/// Lists the shards one after the other. The cursor contains a shard and the hash at which to continue.
-#[async_trait]
-impl Inspect for MemoryStore {
-    async fn list(&self, filter: &Filter, after: Option<&Cursor>, limit: usize) -> Result<Page, StoreError> {
-        // A listing of a single key needs only a lookup.
-        if let Part::Key(key) = &filter.part
-            && let Some(scope) = filter.wanted_scope()
-        {
-            let id = RecordId::new(scope.clone(), key.clone());
-            let summary = self.lock_shard_of(&id).summary(&id, self.now());
-            let mut page = Page::default();
-            page.add(filter, summary)?;
-            return Ok(page);
-        }
-
-        let mut position = match after {
-            Some(cursor) => ListPosition::parse(cursor)
-                .ok_or_else(|| StoreError::rejected("the cursor belongs to another store"))?,
-            None => ListPosition { shard_index: 0, next_hash: 0 },
-        };
-        let mut remaining = limit.max(1);
-        let mut page = Page::default();
-        while position.shard_index < SHARDS {
-            if remaining == 0 {
-                page.next = Some(position.to_cursor());
-                break;
-            }
-            let read = self.list_chunk(&mut position, remaining.min(RECORDS_PER_LOCK), filter, &mut page)?;
-            remaining = remaining.saturating_sub(read);
-            // Nothing else awaits here, so listing all records would block the thread.
-            yield_now().await;
-        }
-        Ok(page)
-    }
-
-    fn keep_abandoned<'a>(&'a self, id: &'a RecordId, token: Token, unsettled: Duration) -> Option<Keeping<'a>> {
-        Some(Box::pin(async move {
-            let mut shard = self.lock_shard_of(id);
-            Ok(shard.keep_abandoned(id, token, unsettled, self.now()))
-        }))
-    }
-}
-
-/// Where a listing continues. A listing reads the shards in order, and each shard in the order of its records' hashes.
-struct ListPosition {
-    shard_index: usize,
-    /// The lowest hash in that shard that has not been read yet.
-    next_hash: u64,
-}
-
-impl ListPosition {
-    fn parse(cursor: &Cursor) -> Option<Self> {
-        let (shard_index, next_hash) = cursor.as_str().split_once(' ')?;
-        Some(Self { shard_index: shard_index.parse().ok()?, next_hash: next_hash.parse().ok()? })
-    }
-
-    fn to_cursor(&self) -> Cursor {
-        Cursor::new(format!("{} {}", self.shard_index, self.next_hash))
     }
 }

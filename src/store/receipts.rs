@@ -1,8 +1,14 @@
-//! The statement that adds a receipt, and the default implementations of the store's receipt methods.
+//! Receipts, which prove that a transaction of the application has committed.
 //!
-//! A [receipt](../../ARCHITECTURE.md#glossary) has to commit together with the application's writes, so a store cannot
-//! insert it itself. [`Store::receipt_statement`] returns a [`ReceiptStatement`] instead, which is executed in the
-//! application's transaction. The built-in SQL stores attach what `Attempt::commit` needs to know about their database.
+//! Suppose that a handler books an order in its own transaction, and the process dies right after the commit. The retry
+//! must not book again. So the handler's transaction also inserts a *receipt*, a row that the retry can find. The store
+//! cannot insert that row itself, because it has to commit together with the booking. [`Store::receipt_statement`]
+//! therefore returns a [`ReceiptStatement`] for the application to execute.
+//!
+//! That statement fails unless the request still owns the record of its idempotency key, which it proves with a unique
+//! *fencing token*. This matters if the reply to a commit is lost. A missing receipt then proves nothing, because the
+//! commit may still be on its way. So the request first replaces its own token, which stops any late commit, and only
+//! then looks for the receipt. [`take_over_own_record`] is the default way to replace the token.
 
 use std::{fmt, time::Duration};
 
@@ -26,10 +32,14 @@ pub struct ReceiptStatement {
     pub(crate) settings: Option<SqlSettings>,
     /// On a database server, the quoted, schema-qualified name of the records table.
     pub(crate) table: Option<String>,
-    /// A copy of the SQL text as the store has created it. While `sql` still equals it, no wrapper has changed the
-    /// statement, so a cheaper form may replace it. On PostgreSQL, this is set only if that form's function exists.
+    /// A copy of the SQL text as the store has created it.
+    ///
+    /// A built-in store may execute a cheaper equivalent instead of `sql`. But `sql` is public, and a user's wrapper
+    /// around the store may have edited it, so the store does that only while the two are equal. On PostgreSQL, the
+    /// equivalent is a database function, and this field is set only if that function exists.
     pub(crate) replaceable: Option<String>,
-    /// On PostgreSQL, whether the table has the functions that switch roles around a receipt.
+    /// On PostgreSQL, whether the database has the functions that switch the session's role around the insert. The
+    /// application's transaction may have set a role of its own.
     pub(crate) has_role_functions: bool,
     /// On MariaDB, whether the server has snapshot isolation, which the statement has to turn off.
     pub(crate) has_snapshot_isolation: bool,
@@ -82,7 +92,9 @@ pub(super) fn unsupported() -> StoreError {
 
 /// Implements [`Store::replace_token`] using only the trait's required methods.
 ///
-/// It takes two writes: a renewal ends the lease of the old token, and `claim` then takes the abandoned record over.
+/// A request owns its record for a limited time, its *lease*. Once that has ended, a claim with a new token may take
+/// the record over, as a retry does after a crash. This function imitates that in two writes: it renews the old token's
+/// lease with a length of zero, and then sends `claim`, whose `replaces` is the old token.
 pub(super) async fn take_over_own_record<S: Store + ?Sized>(
     store: &S,
     id: &RecordId,
@@ -107,11 +119,13 @@ pub(super) async fn take_over_own_record<S: Store + ?Sized>(
             Claimed::Existing(record) if record.token == old_token => continue,
             Claimed::Existing(_) => return Ok(Fenced::Lost),
         };
+        // A takeover increases the attempt number, whereas a new record starts at 1.
         if attempt > 1 {
             return Ok(Fenced::Applied);
         }
 
-        // The record was removed between the two writes, so the claim has created a new one without steps and receipts.
+        // The record was removed between the two writes, so the claim has created a new one. That one lacks the
+        // request's saved progress and receipts, so it is deleted again, and the request has lost its record.
         let _ = store.release(id, claim.token).await?;
         return Ok(Fenced::Lost);
     }

@@ -1,23 +1,32 @@
-//! The hints that the recovery scan and a built-in store exchange in a listing.
+//! Hints that let a background task find interrupted requests without reading the whole store.
 //!
-//! The [recovery scan](../../ARCHITECTURE.md#glossary) looks for a few abandoned records among millions of completed
-//! ones. To avoid reading them all, it puts a [`Part`] into the [`Filter`](super::Filter) of its listings. Each
-//! [`Page`](super::Page) reports the store's [`Marks`], from which the scan learns which parts are worth asking for.
+//! If a process dies in the middle of a request, that request's record stays *abandoned*: it has no response, and
+//! nobody is working on it. The *recovery scan* lists the store to find such records, but there may be only a few among
+//! millions of completed ones. So the scan and the built-in stores exchange two hints:
+//!
+//! * The scan puts a [`Part`] into its [`Filter`](super::Filter), to ask for only some of the records.
+//! * The store reports its [`Marks`] in each [`Page`](super::Page), so the scan learns which parts are worth asking
+//!   for.
+//!
+//! Both rely on `purge_at`, the indexed column that tells a SQL store when to delete a row. The store *marks* an
+//! unfinished record by setting that column to a time in [`MARKED`](super::lifetime::MARKED), over 60 years ahead. A
+//! range query on the index then finds the marked records without reading any others.
 
 use std::{ops::Range, time::Duration};
 
 use crate::key::IdempotencyKey;
 
-/// When a store [marks](super::lifetime::MARKED) the records of a layer that has a recovery scan.
+/// When a store marks an unfinished record that the recovery scan may have to find.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[allow(dead_code, reason = "only some stores have marks")]
 pub(crate) enum Marks {
     /// The store has no marks, and does not support [`Part::PurgedIn`].
     #[default]
     None,
-    /// A record gets its mark when it is claimed.
+    /// A record gets its mark as soon as a request takes (claims) it.
     AtClaim,
-    /// A new record usually gets its mark only with its first renewal.
+    /// A new record usually gets its mark only when its request first extends (renews) its hold on the record. A
+    /// request that dies before that leaves an unmarked record.
     AtRenewal,
 }
 
@@ -28,15 +37,15 @@ pub(crate) enum Part {
     /// All records, from the beginning.
     #[default]
     All,
-    /// The records from a random position onwards.
+    /// The records from a random position onwards, so that short listings do not all read the same records.
     FromAnywhere {
         /// The random number that selects the position.
         random: u64,
         /// The time within which most completed records expire. A SQL store picks a record by its time of expiry.
         retention: Duration,
     },
-    /// The records whose `purge_at` is in this range from now. A record may appear on two pages.
+    /// The records whose `purge_at` is in this range, counted from now. A record may appear on two pages.
     PurgedIn(Range<Duration>),
-    /// The record with this key, in the filter's scope.
+    /// The record with this idempotency key, for the user or tenant (the scope) that the filter names.
     Key(IdempotencyKey),
 }

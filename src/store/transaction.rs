@@ -1,8 +1,17 @@
-//! The traits for stores that complete a record in the handler's own transaction.
+//! The traits for stores that save a response in the handler's own database transaction.
 //!
-//! In transactional mode, the engine (`run/lifecycle/transaction.rs`) calls [`TransactionalStore::prepare`] before each
-//! run. The handler gets one handle to the transaction for its writes, and the engine keeps a [`StoreTransaction`],
-//! with which it commits the response or rolls back. The SQL stores share their implementation in `sql/transaction/`.
+//! If a handler commits its writes, and the process dies before the response is stored, nobody can tell the retry what
+//! has happened. In *transactional mode*, the response commits together with those writes, so either both exist or
+//! neither does. Storing the response is called *completing* the record of the request's idempotency key.
+//!
+//! Before each *run* (one execution of the handler), the layer calls [`TransactionalStore::prepare`]. That creates two
+//! handles to one transaction. The handler writes through one, and the layer keeps the other, a [`StoreTransaction`],
+//! to commit or roll back.
+//!
+//! A request owns its record only for a renewable time, its *lease*, after which a retry may replace it. So the commit
+//! checks the request's unique *fencing token*, and rolls everything back if the record has another one by then.
+//!
+//! The caller is `run/lifecycle/transaction.rs`, and the SQL stores share their implementation in `sql/transaction/`.
 
 use std::{fmt, sync::Arc, time::Duration};
 

@@ -1,7 +1,14 @@
-//! Encryption keys, and the format of an encrypted response.
+//! The cryptography of [`EncryptedStore`](super::EncryptedStore): its keys, and the format of an encrypted response.
 //!
-//! [`EncryptedStore`](super::EncryptedStore) creates a [`RecordCipher`] for each value that it encrypts or decrypts.
-//! The encrypted form is stored data, with all numbers in big-endian order:
+//! [`EncryptionKeys`] is a set of numbered keys, one of which encrypts. Each ciphertext names its key, so older
+//! responses stay readable after a new key is introduced. A key has two uses:
+//!
+//! * [`RecordCipher`] encrypts and decrypts the responses of one record. A record is identified by its *scope* (the
+//!   user or tenant) and its idempotency key.
+//! * [`EncryptionKeys::fingerprint`] protects the *fingerprint*, the hash of a request that is stored with its record.
+//!   From a bare hash, a reader of the database could confirm a guessed request, such as one with a password.
+//!
+//! An encrypted (*sealed*) response has this content, with all numbers in big-endian order:
 //!
 //! | bytes | content |
 //! | --- | --- |
@@ -9,6 +16,10 @@
 //! | 4 | the number of the encryption key |
 //! | 24 | a random nonce |
 //! | the rest | the XChaCha20-Poly1305 ciphertext of the encoded response, and its tag of 16 bytes |
+//!
+//! **Existing records depend on this layout, on both `*_DOMAIN` constants, and on the order of the inputs to the HMAC
+//! and the associated data.** After a change, they could no longer be decrypted, or would no longer match their
+//! retries.
 
 use std::{collections::BTreeMap, fmt, io, str::FromStr, sync::Arc};
 
@@ -144,7 +155,8 @@ impl FromStr for EncryptionKeys {
 
 /// Splits the text between two commas into its entries, and trims them.
 fn split_entries(text: &str) -> Vec<&str> {
-    // Each entry has one colon. A single entry may span several lines.
+    // Each entry has one colon. With several colons, line breaks separate the entries. With one, a line break is only
+    // padding, as in `1:` followed by the digits on the next line.
     let has_several_entries = text.matches(':').count() > 1;
     if !has_several_entries {
         return vec![trim_padding(text)];
@@ -184,12 +196,14 @@ impl fmt::Debug for EncryptionKeys {
     }
 }
 
-/// Encrypts and decrypts values that are bound to one record and one token. A ciphertext that is moved to another
-/// record or claim cannot be decrypted there.
+/// Encrypts and decrypts values that are bound to one record and one token. A ciphertext that is copied to another
+/// record cannot be decrypted there.
 #[derive(Debug)]
 pub(super) struct RecordCipher {
     pub(super) keys: Arc<EncryptionKeys>,
     pub(super) id: RecordId,
+    /// For a response, the unique value of the request that has stored it. An old response therefore cannot be put back
+    /// after its idempotency key was used again.
     pub(super) token: Token,
 }
 

@@ -1,7 +1,15 @@
-//! The bytes of one record in memory: its scope, its key, and its steps or response.
+//! The bytes of one record in the memory store, which count against the store's size limit.
 //!
-//! Each entry of a [`Shard`](super::Shard) has a [`Content`], whose length counts against the store's limits. The
-//! content has one form while the work runs, and a more compact one once the record is completed.
+//! A record is identified by its *scope* (the user or tenant) and its idempotency key. While its request runs, it may
+//! also have a *step list*: the calls to other services so far, which a retry must not repeat. When the request has
+//! finished, its response replaces that list.
+//!
+//! Completed records are many and stay for a long time, so [`Content`] has a compact form for them:
+//!
+//! ```text
+//! bytes:  | scope         | key         | encoded response |
+//!         |<- scope_len ->|<- key_len ->|
+//! ```
 
 use bytes::Bytes;
 
@@ -14,10 +22,10 @@ use crate::{
 /// The identity of a record, and its steps or its response if there are any.
 #[derive(Debug)]
 pub(super) enum Content {
-    /// A record that is in flight or abandoned.
+    /// A record that a request has claimed, and that has no response yet.
     Claimed {
         id: RecordId,
-        /// The step list is boxed, because few runs have one.
+        /// The step list, which is encoded like a response. It is boxed, because few requests have one.
         steps: Option<Box<StoredResponse>>,
     },
     /// A completed record.

@@ -1,11 +1,20 @@
-//! The queues in which a shard of the memory store keeps the expiry times of its records.
+//! An index by which one shard of the memory store finds its expired records without reading any others.
 //!
-//! A [`Shard`](super::Shard) adds an [`Expiry`] whenever a record gets a new expiry time, and takes the due ones out to
-//! remove their records. It thus finds its expired records without reading any others.
+//! The shard adds an [`Expiry`] whenever a record gets a new time of expiry. Later it pops the due ones, and deletes
+//! their records. There are two queues, because records behave differently before and after they get their response:
+//!
+//! * *Claimed* records have no response yet. They are few, and their expiry keeps moving while their request runs. So
+//!   they are in a sorted queue, from which any expiry can be removed.
+//! * *Completed* records have a response. They are many, and their expiry rarely changes. So they are in a heap, from
+//!   which only the earliest expiry can be removed.
+//!
+//! If a completed record is deleted early or gets a new expiry, its old expiry stays in the heap, and is then *stale*.
+//! The shard must therefore check that an expiry still matches its record before it deletes that record.
 
 use std::{
     cmp::Reverse,
     collections::{BinaryHeap, VecDeque},
+    time::Duration,
 };
 
 /// Nanoseconds since the store was created. The maximum, 584 years later, means never.
@@ -14,7 +23,8 @@ pub(super) type Moment = u64;
 /// The capacity that an empty table or queue keeps, so that it does not allocate for each single record.
 pub(super) const MIN_CAPACITY: usize = 28;
 
-/// When the record with a given hash expires. Expiries are ordered by their time.
+/// When the record with a given hash expires. `at` has to stay the first field, because the derived order sorts both
+/// queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Expiry {
     pub(super) at: Moment,
@@ -24,15 +34,13 @@ pub(super) struct Expiry {
 /// The expiries of a shard's records, earliest first.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
-    /// The expiries of records without a response, sorted. There are few, and a renewal moves one to the end.
+    /// The expiries of records without a response, sorted.
     claimed: VecDeque<Expiry>,
-    /// The expiries of completed records. A heap suffices, because they are removed only from the top.
-    ///
-    /// An expiry becomes *stale* if its record is forgotten, amended or replaced by a new claim. It stays in the heap,
-    /// so the shard has to check that an expiry still matches its record.
+    /// The expiries of completed records, including stale ones.
     completed: BinaryHeap<Reverse<Expiry>>,
-    /// No record expires before this time, so most calls need not look at the queues.
-    quiet_until: Moment,
+    /// No record expires before this time, so most calls need not look at the queues. The time may be too early but
+    /// never too late, so adding an expiry has to lower it, and removing one need not raise it.
+    nothing_due_before: Moment,
 }
 
 impl Expiries {
@@ -40,7 +48,7 @@ impl Expiries {
     pub(super) fn add_claimed(&mut self, expiry: Expiry) {
         let index = self.claimed.partition_point(|other| *other < expiry);
         self.claimed.insert(index, expiry);
-        self.quiet_until = self.quiet_until.min(expiry.at);
+        self.nothing_due_before = self.nothing_due_before.min(expiry.at);
     }
 
     /// Removes the expiry of a record that has no response, unless that expiry has already been taken out.
@@ -53,7 +61,7 @@ impl Expiries {
     /// Adds the expiry of a completed record.
     pub(super) fn add_completed(&mut self, expiry: Expiry) {
         self.completed.push(Reverse(expiry));
-        self.quiet_until = self.quiet_until.min(expiry.at);
+        self.nothing_due_before = self.nothing_due_before.min(expiry.at);
     }
 
     /// Returns the earliest expiry of a completed record. It may be stale.
@@ -68,7 +76,7 @@ impl Expiries {
 
     /// Takes out the earliest expiry of both queues, if it is due. It may be stale.
     pub(super) fn pop_due(&mut self, now: Moment) -> Option<Expiry> {
-        if now < self.quiet_until {
+        if now < self.nothing_due_before {
             return None;
         }
 
@@ -77,12 +85,12 @@ impl Expiries {
             (Some(claimed), Some(completed)) => claimed.min(completed),
             (Some(only), None) | (None, Some(only)) => only,
             (None, None) => {
-                self.quiet_until = Moment::MAX;
+                self.nothing_due_before = Moment::MAX;
                 return None;
             }
         };
         if now < first.at {
-            self.quiet_until = first.at;
+            self.nothing_due_before = first.at;
             return None;
         }
 
@@ -94,7 +102,8 @@ impl Expiries {
         Some(first)
     }
 
-    /// Returns whether most expiries of completed records must be stale, given the shard's number of records.
+    /// Returns whether the heap is worth rebuilding. Each of the shard's `records` needs only one expiry, so with more
+    /// than twice as many, most are stale.
     pub(super) fn is_mostly_stale(&self, records: usize) -> bool {
         self.completed.len() > (2 * records).max(MIN_CAPACITY)
     }
@@ -106,14 +115,26 @@ impl Expiries {
 
     /// Frees the memory of a queue that is mostly empty, but leaves it some room to grow.
     pub(super) fn shrink(&mut self) {
+        // Below two fifths of its capacity, the heap shrinks to its length plus a quarter.
         let completed = self.completed.len();
         if self.completed.capacity() > (completed * 5 / 2).max(MIN_CAPACITY) {
             self.completed.shrink_to(completed * 5 / 4);
         }
 
+        // Below a quarter of its capacity, the sorted queue shrinks to twice its length.
         let claimed = self.claimed.len();
         if self.claimed.capacity() > (claimed * 4).max(MIN_CAPACITY) {
             self.claimed.shrink_to(claimed * 2);
         }
     }
+}
+
+/// Returns the time `duration` after `moment`.
+pub(super) fn after(moment: Moment, duration: Duration) -> Moment {
+    moment.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(Moment::MAX))
+}
+
+/// Returns the time from `earlier` to `later`, or zero if they are in the other order.
+pub(super) fn between(earlier: Moment, later: Moment) -> Duration {
+    Duration::from_nanos(later.saturating_sub(earlier))
 }

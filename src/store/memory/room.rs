@@ -1,8 +1,15 @@
-//! Tracks a memory store's size, in total and per scope, and enforces its limits.
+//! Counts the records and bytes of a memory store, and enforces its limits.
 //!
-//! All shards share one [`Room`]. A shard asks it to admit each new record, and reports when a record changes its size
-//! or is removed. Only a new record can be rejected. The totals are atomic, so the shards share no lock unless the user
-//! has limited each scope to its [share](Shares).
+//! The store is split into shards with separate locks, but its limits apply to the whole. So all shards share one
+//! [`Room`]. A shard calls `reserve` before it adds a record, `resize` when the record's length changes, and `free`
+//! when it removes the record. Each call has to pass the record's current length, or the counts drift. Only `reserve`
+//! can fail.
+//!
+//! A *scope* is the user or tenant that a record belongs to. The optional [`Shares`] limit each scope to a fraction of
+//! the store, so that one tenant cannot fill it.
+//!
+//! The totals are atomics, so without shares, the shards need no common lock. `Relaxed` suffices, because each limit is
+//! checked and updated in one atomic operation, and no other data is published through the counters.
 
 use std::{collections::HashMap, fmt, sync::PoisonError};
 
@@ -74,7 +81,7 @@ impl Room {
     }
 
     /// Reserves space for a new record whose scope and key have `len` bytes.
-    pub(super) fn admit(&self, scope: &[u8], len: usize) -> Result<(), NoRoom> {
+    pub(super) fn reserve(&self, scope: &[u8], len: usize) -> Result<(), NoRoom> {
         let bytes = OVERHEAD + len;
         let Some(shares) = &self.shares else {
             return self.reserve_in_totals(bytes);
@@ -125,8 +132,8 @@ impl Room {
         }
     }
 
-    /// Releases the space of a record whose scope, key and response have `len` bytes.
-    pub(super) fn release(&self, scope: &[u8], len: usize) {
+    /// Frees the space of a record whose scope, key and response have `len` bytes.
+    pub(super) fn free(&self, scope: &[u8], len: usize) {
         let bytes = OVERHEAD + len;
         self.records.fetch_sub(1, Relaxed);
         self.bytes.fetch_sub(bytes, Relaxed);
@@ -198,8 +205,8 @@ mod tests {
     #[test]
     fn a_scope_without_records_has_no_counter() {
         let room = Room { shares: Some(Shares::new(1.0)), ..Room::new(1, usize::MAX) };
-        assert_eq!([room.admit(b"anna", 9), room.admit(b"bert", 9)], [Ok(()), Err(NoRoom::StoreFull)]);
-        room.release(b"anna", 9);
+        assert_eq!([room.reserve(b"anna", 9), room.reserve(b"bert", 9)], [Ok(()), Err(NoRoom::StoreFull)]);
+        room.free(b"anna", 9);
         assert!(room.shares.unwrap().used.lock().unwrap().is_empty());
     }
 }

@@ -1,15 +1,24 @@
-//! The mark in a fencing token that tells requests for different tenants, positions or modes apart.
+//! Tells apart two requests that differ only in a header such as `X-Tenant-Id` or `Dry-Run`.
 //!
-//! A [selector](../../../ARCHITECTURE.md#glossary) is a header such as `X-Tenant-Id` or `Dry-Run`. Requests that differ
-//! only in their selectors have the same fingerprint, which cannot cover more because step keys depend on it. So the
-//! layer puts a [`SelectorMark`] into the token of its claim, and a retry with a different mark is a mismatch.
+//! Suppose that a client sends a payment with `Dry-Run: true`, and then the real payment with the same idempotency key.
+//! The second request must not get the first one's response. Such headers, which say for whom, where or in which mode a
+//! request acts, are *selectors*.
 //!
-//! The mark is stored data, and fills the token's last seven bytes: a label of three bytes, then two for the tenant,
-//! and two for the other selectors.
+//! A reused key is normally detected by the request's stored hash, its *fingerprint*. But the idempotency keys that a
+//! handler sends to other services are derived from that hash. If a new release added selectors to it, those keys would
+//! change, and a retry could charge twice. So a short digest of the selectors, the [`SelectorMark`], is stored in the
+//! last seven bytes of the random token that identifies a record's owner:
+//!
+//! ```text
+//! | LABEL: 3 bytes | tenant: 2 bytes | action: 2 bytes |
+//! ```
+//!
+//! Existing records have this layout, so it must not change.
 
 use crate::fingerprint::Fingerprint;
 
-/// Shows that a token has the mark. One in 16 million tokens of versions up to 0.4.0 has these bytes by chance.
+/// Tells a mark from random bytes. Releases up to 0.4.0 wrote no marks, and one in 16 million of their tokens has these
+/// bytes by chance.
 const LABEL: [u8; 3] = [0x5e, 0x1e, 0xc7];
 
 /// The short digest of a request that has no selector of a kind.
@@ -49,8 +58,8 @@ impl SelectorMark {
 
     /// Returns the kind of selector that shows two requests to be different, if there is one.
     pub(super) fn difference(self, other: Self) -> Option<SelectorKind> {
-        // A tenant that only one request names does not count, because the first request may have created it, or the
-        // retry may have passed another gateway.
+        // A tenant that only one request names is no difference. The first request may have created that tenant, or the
+        // retry may have passed a gateway that adds the header.
         let both_name_a_tenant = self.tenant != ABSENT && other.tenant != ABSENT;
         if both_name_a_tenant && self.tenant != other.tenant {
             return Some(SelectorKind::Tenant);
@@ -61,9 +70,10 @@ impl SelectorMark {
         None
     }
 
-    /// Returns the mark for a retry that continues a record with the mark `previous`.
+    /// Returns the mark that a retry writes when it continues a record with the mark `previous`.
     ///
-    /// If the retry names no tenant, the record keeps its own. Otherwise any tenant could continue it afterwards.
+    /// If the retry names no tenant, the record keeps the one that it had. An absent tenant matches any other, so a
+    /// request of any tenant could otherwise continue the record afterwards.
     pub(super) fn succeeding(self, previous: Self) -> Self {
         if self.tenant == ABSENT { Self { tenant: previous.tenant, ..self } } else { self }
     }

@@ -8,12 +8,12 @@ use std::{
 use uuid::Uuid;
 
 use super::*;
-use crate::store::batch::SendMode;
+use crate::store::batch::{SendMode, Write, Written};
 use crate::{
     fingerprint::Fingerprint,
     key::{IdempotencyKey, Scope},
     response::StoredResponse,
-    store::{Claim, Lease, State, Token},
+    store::{Claim, Claimed, Lease, Record, State, Token},
 };
 
 /// A store to which nothing is sent.
