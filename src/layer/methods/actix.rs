@@ -1,7 +1,12 @@
-//! The layer's methods for actix-web: [scopes](../../../ARCHITECTURE.md#glossary), recovery and shutdown.
+//! The layer's methods for actix-web, whose requests are not those of `http` 1, and whose futures are not `Send`.
 //!
-//! actix-web needs its own methods, because its requests and responses are not those of `http` 1, and its futures are
-//! not `Send`. The setters erase the types of the user's functions, which `layer::frameworks::actix` then calls.
+//! * `actix_scope_from` and `actix_scope` say how to find a request's *scope*: the user or tenant that its idempotency
+//!   key belongs to, so that nobody gets another user's response.
+//! * `actix_recover_from` adds a *recovery*: a function that finishes an interrupted request if no retry arrives. It
+//!   gets a *decision*, which is a value that the handler has saved earlier, such as the order.
+//! * `actix_shutdown` stops new *runs* (executions of a handler), and waits for the active ones.
+//!
+//! The setters erase the types of the user's functions, which `layer::frameworks::actix` then calls.
 
 use std::{
     fmt::Display,
@@ -156,6 +161,8 @@ impl<S: Store> IdempotencyLayer<S> {
     #[doc(alias = "graceful_shutdown")]
     #[must_use = "await this future and check its count: unfinished runs are interrupted when the server stops"]
     pub fn actix_shutdown(&self, deadline: Duration) -> impl Future<Output = usize> + Send + 'static {
+        // The layer now rejects each request that could start a run, because the exit would interrupt it. This happens
+        // at the call, even before the returned future is polled.
         self.shared.is_stopping.store(true, Ordering::SeqCst);
         self.drain(deadline)
     }

@@ -1,9 +1,15 @@
-//! Graceful shutdown: stops a server, and waits for the [runs](../../../ARCHITECTURE.md#glossary) that outlive their
-//! connections.
+//! Graceful shutdown: stops a server, and waits for the handlers that outlive their connections.
 //!
-//! A run continues after its client has disconnected, so a server cannot know when all handlers have finished. The
-//! engine counts the active runs, and these methods wait for that count to reach zero. A run that the exit interrupts
-//! looks like a crash, so late in a shutdown, the engine is also told to start no more.
+//! The layer lets a handler finish even if its client disconnects, so that a payment is not cut off halfway. A server's
+//! own graceful shutdown waits only for connections, and would exit during such a *run* (one execution of a handler).
+//! That has the effect of a crash, after which the request's retries may be rejected. So the layer counts its active
+//! runs, and these methods wait for that count to reach zero.
+//!
+//! ```text
+//! signal                        3/5 of the limit                           limit
+//!   |-- wait for the connections --|-- wait for the runs that are left ------|
+//!                                  ^ if a connection is still open, no new run may start
+//! ```
 
 use std::{
     pin::{Pin, pin},
@@ -107,7 +113,7 @@ impl<S: Store> IdempotencyLayer<S> {
         signal: impl Future<Output = ()>,
         limit: Duration,
     ) -> Result<usize, E> {
-        // An earlier shutdown may have left the engine closed to new runs.
+        // `close` below makes the layer refuse new runs. An earlier shutdown may have done that, so it is undone first.
         let active_runs = &self.shared.engine.active_runs;
         active_runs.open();
 
@@ -123,7 +129,8 @@ impl<S: Store> IdempotencyLayer<S> {
         // A server that has failed has not waited for its connections.
         let has_closed_connections = matches!(server.as_mut().output_mut(), Some(Ok(())));
         if !has_closed_connections {
-            // An open connection could otherwise start a handler just before the process exits, which blocks its key.
+            // An open connection could otherwise start a handler just before the process exits, which would interrupt
+            // it.
             active_runs.close();
         }
 
