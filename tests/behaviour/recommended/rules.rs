@@ -115,7 +115,7 @@ async fn each_set_up_and_preset_changes_these_rules_and_no_other() {
     let recover = "abandoned keys expire: false; scans: true; scans unused: true";
     let at_least_once = "reruns: true; lease: 180";
     let webhook = "methods: [POST,PUT,PATCH,DELETE]; key_source: Json(; scope: Head(; fingerprint: Nothing; \
-        retention: 3024000; wait: 10; deliveries: Some(; final_statuses: Only2xx; \
+        retention: 3024000; wait: 10; webhook: Some(; final_statuses: Only2xx; \
         rejection_format: ProblemOrSuccess";
     let agentic_commerce = "methods: [POST]; key_headers: [\"idempotency-key\"]; key_source: Header(; scope: Head(; \
         fingerprint: MeaningOfBody; require_key: true; scope_has_path: true; echoes_key: true; needs_json: true; \
