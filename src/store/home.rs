@@ -53,7 +53,7 @@ struct StartedThread {
 impl Default for Home {
     fn default() -> Self {
         let home = Self { first_runtime: OnceLock::new(), has_moved: AtomicBool::new(false) };
-        home.note_caller();
+        home.register_caller();
         home
     }
 }
@@ -61,7 +61,7 @@ impl Default for Home {
 impl Home {
     /// Registers the caller's runtime, and **moves the store** if that is not the first one. Returns whether the store
     /// has moved, now or earlier. A caller outside of any runtime changes nothing.
-    pub(crate) fn note_caller(&self) -> bool {
+    pub(crate) fn register_caller(&self) -> bool {
         if self.has_moved() {
             return true;
         }
@@ -83,17 +83,17 @@ impl Home {
 
     /// Registers the caller's runtime, which may move the store. If the store has moved, returns the store thread, and
     /// **starts it** if necessary. `None` means that the work stays on the caller's runtime.
-    pub(crate) fn thread(&self) -> Option<StoreThread> {
-        let has_moved = self.note_caller();
+    pub(crate) fn enter_store_thread(&self) -> Option<StoreThread> {
+        let has_moved = self.register_caller();
         if !has_moved {
             return None;
         }
-        Some(StoreThread::get())
+        Some(StoreThread::get_or_start())
     }
 
     /// Spawns a task on the runtime that the store currently uses.
     pub(crate) fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-        let runtime = match self.thread() {
+        let runtime = match self.enter_store_thread() {
             Some(StoreThread(runtime)) => runtime,
             None => Handle::current(),
         };
@@ -107,7 +107,7 @@ impl Home {
         work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, StoreError>> {
         Box::pin(async move {
-            match self.thread() {
+            match self.enter_store_thread() {
                 Some(thread) => thread.run(work).await,
                 None => work.await,
             }
@@ -119,7 +119,7 @@ impl StoreThread {
     /// Returns the store thread, and starts it on first use.
     ///
     /// If the thread cannot be started, the caller's runtime takes its place, and the next call tries again.
-    pub(crate) fn get() -> Self {
+    pub(crate) fn get_or_start() -> Self {
         static STARTED: Mutex<Option<StartedThread>> = Mutex::new(None);
 
         let process_id = process::id();

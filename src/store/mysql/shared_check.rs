@@ -48,7 +48,7 @@ impl SharedCheck {
     /// Returns a receiver for the running check, after starting `check` if none was running.
     fn subscribe(&self, home: &Home, check: impl Future<Output = CheckResult> + Send + 'static) -> ResultReceiver {
         // This call also moves the store if the caller is on a second runtime.
-        let has_moved = home.note_caller();
+        let has_moved = home.register_caller();
         let latest = if has_moved { &self.after_move } else { &self.before_move };
         let mut latest = latest.lock().unwrap_or_else(PoisonError::into_inner);
 

@@ -153,7 +153,7 @@ pub(super) async fn begin_on_primary(
     if !switchover.is_recent() {
         match pool.begin_with(AssertSqlSafe(statements)).await {
             // A standby rejects a serializable transaction with this error.
-            Err(error) if has_code(&error, FEATURE_NOT_SUPPORTED) => switchover.note(),
+            Err(error) if has_code(&error, FEATURE_NOT_SUPPORTED) => switchover.start_test_period(),
             begun => return begun,
         }
     }
@@ -202,7 +202,7 @@ pub(super) async fn undo(
     // test their sessions first.
     let clean_up = format!("rollback; {restore} {TERMINATE} {IF_READ_ONLY}");
     if end_transaction::<Postgres>(connection, &clean_up).await.is_err() {
-        switchover.note();
+        switchover.start_test_period();
     }
     Err(failure)
 }

@@ -65,7 +65,7 @@ impl Table {
         };
         // After an error, the trial's transaction may be open, so the session stays busy and is closed.
         tried?;
-        session.succeed();
+        session.mark_idle();
         Ok(())
     }
 

@@ -134,7 +134,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
     pub(super) async fn migrate(&self, functions: &[Function]) -> Result<(), StoreError> {
         let mut session = self.connections.acquire().await.map_err(|error| self.to_store_error(error))?;
         let migrated = self.create_under_lock(session.start()?, functions).await?;
-        session.succeed();
+        session.mark_idle();
 
         // `resolved` was read before the functions were created.
         migrated.resolved.set_functions(&migrated.functions);
@@ -203,7 +203,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
         let Ok(found) = timeout(MAINTENANCE_TIMEOUT, self.describe_table(session.start()?)).await else {
             return Err(session.time_out());
         };
-        session.succeed();
+        session.mark_idle();
 
         match found? {
             Some(resolved) => Ok(Arc::new(resolved)),

@@ -255,7 +255,7 @@ impl ManagedRedis {
                 let mut state = self.lock_state();
                 // The call to `home` registers this runtime, and returns true once a second one has called. The old
                 // link and attempt depend on the first runtime, which may be blocked, so both are discarded.
-                if !state.is_on_store_thread && self.connector.home.note_caller() {
+                if !state.is_on_store_thread && self.connector.home.register_caller() {
                     *state = LinkState { is_on_store_thread: true, ..LinkState::default() };
                 }
                 if let Some(link) = &state.current

@@ -104,7 +104,7 @@ pub(super) async fn follow(sentinels: Vec<ConnectionInfo>, primary: ConnectionIn
 
     // Poll on the crate's dedicated thread, because the caller's runtime may block or shut down while other runtimes
     // still use the store.
-    let StoreThread(runtime) = StoreThread::get();
+    let StoreThread(runtime) = StoreThread::get_or_start();
     for (index, sentinel) in sentinels.into_iter().enumerate() {
         runtime.spawn(keep_polling(index, sentinel, name.clone(), election.clone()));
     }

@@ -304,7 +304,7 @@ impl<DB: Database> Connections<DB> {
     fn current_or_new_generation(&self) -> Arc<Generation<DB>> {
         let mut current = self.generation.lock().unwrap_or_else(PoisonError::into_inner);
         // If the caller is on a second runtime, this call is what moves the stores.
-        let has_moved = self.home.note_caller();
+        let has_moved = self.home.register_caller();
 
         if let Some(generation) = &*current
             && generation.is_current()

@@ -7,7 +7,7 @@
 //! So while [`Switchover::is_recent`] is true, the PostgreSQL and MySQL stores test each of the application's
 //! connections before they write on it, and close it if it is read-only. That test period starts in one of two ways:
 //!
-//! * A connection that is meant for writes turns out to be read-only. The store calls [`Switchover::note`].
+//! * A connection that is meant for writes turns out to be read-only. The store calls [`Switchover::start_test_period`].
 //! * A connection that only lists records turns out to be read-only. That proves nothing, because the store may have
 //!   been pointed at a replica on purpose. So it calls [`Switchover::suspect`]. If it later has to write after all, it
 //!   calls [`Switchover::confirm`].
@@ -34,7 +34,7 @@ pub(crate) struct Switchover {
 
 impl Switchover {
     /// Starts the test period, or restarts it, because a connection for writes was found to be read-only.
-    pub(crate) fn note(&self) {
+    pub(crate) fn start_test_period(&self) {
         *self.noted_at() = Some(Instant::now());
     }
 
@@ -57,7 +57,7 @@ impl Switchover {
     pub(crate) fn confirm(&self, reconnect: impl FnOnce()) {
         let mut is_suspected = self.is_suspected.lock().unwrap_or_else(PoisonError::into_inner);
         if *is_suspected {
-            self.note();
+            self.start_test_period();
             reconnect();
             *is_suspected = false;
         }

@@ -223,7 +223,7 @@ impl Table {
 
     /// Returns the pools to use. If the caller is on a second runtime, this moves the store to its thread first.
     fn pools_for_caller(&self) -> &Pools {
-        let has_moved = self.home.note_caller();
+        let has_moved = self.home.register_caller();
         if has_moved { &self.connections.after_move } else { &self.connections.before_move }
     }
 }

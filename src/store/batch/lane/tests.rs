@@ -8,7 +8,7 @@ use std::{
 use uuid::Uuid;
 
 use super::*;
-use crate::store::batch::{SendMode, Write, Written};
+use crate::store::batch::{SendMode, Write, Written, send};
 use crate::{
     fingerprint::Fingerprint,
     key::{IdempotencyKey, Scope},

@@ -76,7 +76,7 @@ impl<DB: Database> Generation<DB> {
     /// Creates a pool of up to `limit` connections with the settings of the application's pool. Opens no connection.
     pub(super) fn new(application: &Pool<DB>, limit: u32, is_on_store_thread: bool) -> Self {
         // The pool spawns its tasks on the runtime that is entered here.
-        let thread = is_on_store_thread.then(StoreThread::get);
+        let thread = is_on_store_thread.then(StoreThread::get_or_start);
         let _entered = thread.as_ref().map(|thread| thread.0.enter());
 
         // Some of the stores' statements have idempotency keys and responses in their text, so sqlx must not log them.
@@ -124,7 +124,7 @@ impl<DB: Database> Generation<DB> {
         };
 
         if self.is_on_store_thread {
-            StoreThread::get().0.spawn(acquire).await.map_err(|error| Error::Io(error.into()))?
+            StoreThread::get_or_start().0.spawn(acquire).await.map_err(|error| Error::Io(error.into()))?
         } else {
             to_end(acquire).await
         }

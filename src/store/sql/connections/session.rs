@@ -120,7 +120,7 @@ impl<DB: Database> Session<DB> {
 
     /// Marks the session as idle after statements that left nothing open, and whose errors the caller has handled.
     #[cfg(feature = "postgres")]
-    pub(crate) fn succeed(&mut self) {
+    pub(crate) fn mark_idle(&mut self) {
         self.is_busy = false;
     }
 
@@ -130,7 +130,7 @@ impl<DB: Database> Session<DB> {
     }
 
     /// Records a successful write. If nothing else is sent, the drop then keeps the connection for the next call.
-    pub(crate) fn note_written(&mut self) {
+    pub(crate) fn mark_written(&mut self) {
         self.has_written = true;
     }
 

@@ -86,9 +86,9 @@ impl Lookups {
     /// Reads a record together with all other lookups that wait for a connection.
     pub(super) async fn look_up<D: Records>(&self, table: &Arc<Table<D>>, id: &RecordId) -> LookupResult {
         let (caller, receiver) = oneshot::channel();
-        // If this call comes from a second runtime, `note_caller` moves the store to its own thread. It returns whether
+        // If this call comes from a second runtime, `register_caller` moves the store to its own thread. It returns whether
         // the store is there now.
-        let is_on_store_thread = table.home().note_caller();
+        let is_on_store_thread = table.home().register_caller();
         let next_batch = &self.next_batch[usize::from(is_on_store_thread)];
         // Only the lookup that starts a batch gets it back, so each batch has one task.
         if let Some(new_batch) = next_batch.enqueue(id.clone(), caller) {

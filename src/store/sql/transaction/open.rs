@@ -68,7 +68,7 @@ impl<DB: Database, S: Sessions<DB> + ?Sized> OpenTransaction<DB, S> {
     /// A store that several Tokio runtimes use does its work on a dedicated thread. The transaction then begins there
     /// too, because it may open a connection, which stalls whenever the runtime that opened it is blocked.
     pub(crate) async fn begin(database: Arc<S>) -> Result<Self, sqlx::Error> {
-        let store_thread = database.home().and_then(Home::thread);
+        let store_thread = database.home().and_then(Home::enter_store_thread);
         let sessions = Arc::clone(&database);
         let begin = async move {
             let transaction = database.begin().await?;
