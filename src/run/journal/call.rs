@@ -8,9 +8,10 @@
 /// One call that the handler is making.
 pub(in crate::run) struct Called<'a> {
     pub(in crate::run) name: &'a str,
-    /// The name hash of the step whose closure makes this call, or [`OUTERMOST`](crate::store::steps::OUTERMOST).
+    /// The name hash of the step whose closure makes this call, or [`OUTERMOST`](crate::store::steps::OUTERMOST) if
+    /// there is none.
     pub(in crate::run) within: String,
-    /// Whether the call is one iteration of a loop, or is made inside one. Later attempts may omit such *items*.
+    /// Whether the call is an *item*: one iteration of a loop, or a call inside one.
     pub(in crate::run) is_item: bool,
     /// Whether the call is itself one iteration of a loop, as `item` and `commit_item` declare.
     pub(in crate::run) is_iteration: bool,

@@ -8,7 +8,8 @@
 //! Tentative ── rely_on_all ──► NotYet ── a write is confirmed ──► InList
 //! ```
 //!
-//! A transaction that was rolled back with an error such as `SoldOut` counts as a decision too.
+//! A database transaction can also save the decisions together with its own result, which takes them straight to
+//! `InList`. A transaction that was rolled back with an error such as `SoldOut` counts as a decision too.
 
 use super::{state::Saved, table::Table};
 

@@ -2,11 +2,11 @@
 //!
 //! A charge has timed out in attempt 1. An operator looks it up at the gateway, and finds nothing. Meanwhile a retry
 //! runs as attempt 2, and charges the card. If the operator now declared that the charge never happened, it could be
-//! made twice. So each command says which attempt was looked up ([`LookedUp`]), and is rejected if a later attempt may
-//! have made the call since ([`LastCalls`]).
+//! made twice. So a command can say which attempt was looked up ([`LookedUp`]). `run::admin` and the CLI then reject it
+//! if a later attempt may have made the call since ([`LastCalls`]).
 //!
 //! A *step* is such a named call. An operator *settles* a step by entering its result, or *retracts* it by declaring
-//! that it had no effect. Each attempt owns the key's record under its own random *fencing token*.
+//! that it had no effect.
 //!
 //! An unfinished step is repeated without a write, so by default every attempt counts as a call of every step. An
 //! attempt that knows which steps it did not call says so at its end, in the header `steps-called` of the record's step
@@ -20,8 +20,9 @@
 //! These words are the fields of [`LastCalls`], in order, and they are stored data. In the example, attempt 3 may have
 //! had side effects, but "charge" was last called by attempt 1. So a lookup of attempt 1 still holds for that step.
 //!
-//! The header is valid only while the record has the token that `holder` identifies. An attempt that crashes, or whose
-//! version of this crate does not know the header, therefore makes all earlier lookups outdated.
+//! The header is valid only while the record has the [fencing token](../../../ARCHITECTURE.md#glossary) that `holder`
+//! identifies. An attempt that crashes, or whose version of this crate does not know the header, therefore makes all
+//! earlier lookups outdated.
 
 use std::{cmp::Ordering, collections::BTreeMap, fmt, str::FromStr};
 
@@ -217,8 +218,8 @@ impl LookedUp {
         self.check_no_later_call(record, step)?;
         self.check_same_record(record)?;
 
-        // A step that was settled after the lookup must not be retracted. Otherwise rerunning an old script would undo
-        // that correction, and the step's side effect would happen twice.
+        // A step that may have been settled after the lookup must not be retracted. Otherwise rerunning an old script
+        // would undo that correction, and the step's side effect would happen twice.
         if let Some(name) = step
             && is_retraction
             && self.attempt < record.attempt

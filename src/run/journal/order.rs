@@ -13,8 +13,9 @@
 //! | an unfinished *commit* (a database transaction)  | the steps before it, or all of them if it failed |
 //! | any other step of an earlier attempt             | nothing, because this call is its replay         |
 //!
-//! Where waiting would block correct programs, the step starts anyway, and [`overtaken_by`] gives the reason for a
-//! warning. Steps are identified by their indices, which are in the order in which they began.
+//! These rules apply in both modes. They only name the awaited step: `steps::begin` does the waiting, and fails the
+//! call after a few seconds. Where waiting would block correct programs, the step starts anyway, and [`overtaken_by`]
+//! gives the reason for a warning. Steps are identified by their indices, which are in the order in which they began.
 
 use super::{
     call::{Called, Effect},
@@ -33,7 +34,7 @@ pub(super) fn awaited_by(view: &View<'_>, call: &Called<'_>, own_index: Option<u
     let may_start_at_once = match call.effect {
         Effect::Never => true,
         Effect::AnyTime => call.is_item,
-        // A transaction waits even if it is an item.
+        // A transaction must not commit while a step is unresolved, so it waits even if it is an item.
         Effect::WithCommit => false,
     };
     if may_start_at_once {

@@ -8,12 +8,14 @@
 //!
 //! These are the main cases for a step that may have had a side effect:
 //!
-//! | this attempt has                                           | [`Restriction`]                                  |
-//! | ---------------------------------------------------------- | ------------------------------------------------ |
-//! | got the step's result, or skipped the step                 | `None`                                           |
-//! | called it, but an earlier or cancelled call stays in doubt | `WarnOnly`: any response is stored               |
-//! | omitted it, as correct programs do too                     | `BlocksErrors`: no accidental error is stored    |
-//! | omitted it for no visible reason                           | `BlocksCommits`: nor does its transaction commit |
+//! | this attempt has                                           | [`Restriction`]                                     |
+//! | ---------------------------------------------------------- | --------------------------------------------------- |
+//! | got the step's result, or skipped the step                 | `None`                                              |
+//! | called it, but an earlier or cancelled call stays in doubt | `WarnOnly`: any response is stored                  |
+//! | omitted it, as correct programs do too                     | `BlocksErrors`: errors must be marked as final      |
+//! | omitted it for no visible reason                           | `BlocksCommits`: its writes are rolled back as well |
+//!
+//! So a handler's success without writes is stored even then, with a warning.
 //!
 //! Correct programs omit *items*, which are the steps in a loop. They also omit *covered* steps, which ran during
 //! another step whose saved result this attempt has used. [`unresolved`](super::unresolved) combines the restrictions

@@ -5,11 +5,10 @@
 //! * Steps can finish while a write is under way, and must not count as saved when it is confirmed. So the engine takes
 //!   a [`Snapshot`] together with the encoded list, and reports the write's outcome with that snapshot.
 //! * A write that has timed out may still reach the store, and replace a newer list. So each list has a version, by
-//!   which some stores ignore a late write. For the other stores, no newer result counts as saved after a timeout.
+//!   which some stores ignore a late write. Not all stores do, so no newer result counts as saved after a timeout.
 //!
 //! The result of a named database transaction is normally not in the list. It is in a *receipt*, which is a row that
-//! the transaction itself has inserted. A *tentative decision* is a value that the handler has chosen, and that is not
-//! written until something depends on it.
+//! the transaction itself has inserted.
 
 use super::{decisions::Decisions, state::Saved, step::Step, table::Table};
 use crate::{response::StoredResponse, store::steps::Owner};
@@ -22,8 +21,8 @@ pub(super) struct RecordState {
     has_failed_write: bool,
     /// The number of results in the first write that has timed out, if one has.
     ///
-    /// That write may still overwrite a later one, so this run cannot safely start another step. The next attempt is
-    /// safe, because the store rejects the writes of a record's former owner.
+    /// In a store that ignores the list's version, that write may still overwrite a later one, so this run cannot
+    /// safely start another step. The next attempt is safe, because the store rejects the writes of a former owner.
     results_in_timed_out_write: Option<usize>,
     /// Whether a result may be in a receipt.
     has_receipts: bool,
@@ -100,8 +99,8 @@ impl RecordState {
 
     /// Encodes the step list for the next write.
     pub(super) fn encode(&self, steps: &mut Table, decisions: &Decisions, owner: Option<&Owner>) -> StoredResponse {
-        // A step whose result is in a receipt is listed only if another step has finished after it, to preserve their
-        // order. So a long series of transactions does not make the list grow.
+        // A step whose result is in a receipt is normally listed only if a step without a receipt has finished after
+        // it, to preserve their order. So a long series of transactions does not make the list grow.
         let last_listed_order = if self.has_receipts { highest_order_outside_receipts(steps) } else { None };
         let is_listed = |step: &Step| {
             self.lists_all_receipts || step.saved() != Saved::InReceipt || step.stored().order < last_listed_order
@@ -160,7 +159,8 @@ impl RecordState {
     }
 }
 
-/// Returns the number of finished steps, apart from the decisions that a write would show as unfinished.
+/// Returns the number of finished steps, apart from the values of `Attempt::decide` that nothing depends on yet. A
+/// write shows those as unfinished.
 fn result_count(steps: &Table, decisions: &Decisions) -> usize {
     steps.finished_count() - decisions.tentative_count(steps)
 }

@@ -107,7 +107,7 @@ pub(super) fn restriction(step: &Step, has_entered_loop: bool) -> Restriction {
 
 /// Returns the restriction of a finished item that this attempt has not replayed.
 fn restriction_of_omitted_item(item: &Step, has_entered_loop: bool) -> Restriction {
-    // No item may have been left to process, so a success is plausible. An error may have come before the loop.
+    // Perhaps no item was left to process, so a success is plausible. But an error may have come before the loop.
     if !has_entered_loop {
         return Restriction::BlocksErrors;
     }

@@ -10,7 +10,7 @@
 //! | [`Visit`]  | Has this attempt replayed or skipped it?         | `Unseen`     |
 //! | [`Work`]   | Has this attempt run its closure?                | `NotBegun`   |
 //! | [`Sent`]   | May a call have reached the other service?       | `Earlier`    |
-//! | [`Saved`]  | Does the store have its result?                  | `InList`     |
+//! | [`Saved`]  | Where is its result, if it has one?              | `InList`     |
 //! | [`Commit`] | If it is a transaction, may that have committed? | `None`       |
 
 /// Which run has brought a step into the state that the record shows.

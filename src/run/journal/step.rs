@@ -9,15 +9,9 @@
 //!
 //! After a failure, `set_result` is missing, so the step stays *unfinished*, and may begin again.
 //!
-//! A step is a call to another service, a *commit* or a *decision*. A commit is a database transaction, which saves its
-//! result in a row called its *receipt*. A decision only saves a value. Steps can be called inside the closure of an
-//! *enclosing* step. These terms are used too:
-//!
-//! * An *item* is a step in a loop, which later attempts may omit.
-//! * The *intent* is the step's entry in the record, which is written before the call starts.
-//! * To *retract* a call is to declare that it had no effect. The handler or an operator can do that.
-//! * To *settle* a step is to enter its result, as an operator does after looking it up.
-//! * A *void* result is one that no attempt may use, for example because two calls had its name.
+//! The journal keeps [commits and decisions](../../../ARCHITECTURE.md#glossary) as steps too. A step that is called
+//! inside another step's closure has that one as its *enclosing* step. A *void* result is one that no attempt may use,
+//! for example because two calls had its name.
 
 use std::{
     cell::{Cell, OnceCell},
@@ -119,7 +113,7 @@ impl Step {
         self.stored.is_finished()
     }
 
-    /// Returns whether the step is an item or is inside an item, so that a later attempt may omit it.
+    /// Returns whether the step is an item (a step in a loop) or is inside one, so that a later attempt may omit it.
     pub(super) fn is_item(&self) -> bool {
         self.stored.is_item
     }
@@ -152,7 +146,7 @@ impl Step {
 
     /// Returns whether the step may have had a side effect in any attempt.
     ///
-    /// The stored step is less precise, because the record has a step's intent before its call starts.
+    /// The stored step is less precise, because the record gets its entry (its *intent*) before the call starts.
     pub(super) fn may_have_taken_effect(&self) -> bool {
         self.sent != Sent::Nothing && self.stored.may_have_taken_effect()
     }
@@ -297,8 +291,8 @@ impl Step {
         self.effect = Some(effect);
     }
 
-    /// Retracts the latest call to another service. If that call is still running, the retraction counts only if the
-    /// call returns an error.
+    /// Retracts the latest call to another service, which declares that it sent nothing. If that call is still running,
+    /// the retraction counts only if the call returns an error.
     pub(super) fn retract(&mut self) {
         if self.effect != Some(Effect::AnyTime) {
             return;
@@ -398,7 +392,8 @@ impl Step {
     /// Ends the doubt about the transaction, after the engine has made sure that its first `statements` tries can no
     /// longer commit.
     pub(super) fn rule_out_commit(&mut self, statements: usize) {
-        // The handler may have repeated the transaction in the meantime, and that newer try can still commit.
+        // The handler may have repeated the transaction in the meantime. That try can have the new fencing token, and
+        // still commit.
         if !self.is_finished() && self.receipt_statements == statements {
             self.commit = Commit::Declined;
         }

@@ -5,8 +5,8 @@
 //!
 //! A loop can have many steps, so the table keeps some derived data instead of searching for it:
 //!
-//! * The totals of the results. Change a result only through [`Table::set_result`] or
-//!   [`Table::drop_largest_unsaved_result`], or they become wrong.
+//! * The totals of the results. Only [`Table::set_result`] and [`Table::drop_largest_unsaved_result`] update them, so a
+//!   running handler's results must change through those.
 //! * The encoded list of steps, which each write to the store contains in full. It is encoded again only from the first
 //!   step that may have changed. So borrow a step mutably only through `self[index]` or [`Table::iter_mut`], which
 //!   invalidate the cache, and never through the field `steps`.

@@ -1,4 +1,4 @@
-//! Counts how often the handler has been started for one idempotency key.
+//! The number of an attempt, by which the store counts the successive owners of an idempotency key.
 //!
 //! A request *claims* its key in the store before it runs the handler. If the claim succeeds, the store replies with
 //! the attempt number: 1 for a new key, 2 after one crash, and so on. A request has no number before that reply. A

@@ -3,8 +3,8 @@
 //! A payment gateway remembers an idempotency key only for a while, so the engine does not repeat a charge that is too
 //! old. The instance that sent the charge may have died, so the time is stored as milliseconds since 1970.
 //!
-//! Leases and expiry use the store's clock instead. That clock cannot serve here, because not every store knows the age
-//! of a record.
+//! Leases and expiry use the store's clock instead, but not every store knows the age of a record. Here, that clock
+//! only sets a lower bound: a call is at least as old as the time for which its record has been abandoned.
 
 use std::time::{Duration, Instant, SystemTime};
 

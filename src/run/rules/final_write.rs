@@ -1,9 +1,9 @@
 //! Decides what happens to a handler's response: whether it is stored for retries, and whether the client sees it.
 //!
-//! A handler charges a card, and the gateway times out. The handler mistakes that for a decline, and responds with 402.
-//! Storing the 402 would be wrong, because the card may be charged, and nothing would ever book that charge. Sending it
-//! would be wrong too, because the client would pay again with a new key. So the client gets the retryable 503
-//! `not-committed` instead, and its retry finishes the payment. All rules here follow from these two principles:
+//! A resumable handler charges a card, and the gateway times out. The handler mistakes that for a decline, and responds
+//! with 402. Storing the 402 would be wrong, because the card may be charged, and nothing would ever book that charge.
+//! Sending it would be wrong too, because the client would pay again with a new key. So the client gets the retryable
+//! 503 `not-committed` instead, and its retry finishes the payment. That shows the two principles behind the rules:
 //!
 //! 1. A stored response is final, so it must not ignore a side effect.
 //! 2. A client must not get a final answer that a later attempt may contradict. That attempt may be a retry, or a
@@ -59,8 +59,8 @@ pub(in crate::run) enum ClientResponse {
 
 /// Chooses the final write of a run, and the response for its client.
 pub(in crate::run) fn choose_conclusion(report: WorkReport, mut facts: RunFacts) -> Conclusion {
-    // Another attempt may have started a charge that this one knows nothing about. So this attempt may store no
-    // accidental error, and its transaction may not commit.
+    // Another attempt may have started a charge that this one knows nothing about. That counts as an unresolved step,
+    // so an error is stored only if it is marked as final, and the transaction may not commit.
     if facts.may_have_unseen_steps {
         facts.restriction = facts.restriction.max(Restriction::BlocksCommits);
     }
@@ -142,8 +142,8 @@ fn conclude_resumable_without_effects(report: WorkReport, facts: RunFacts) -> Co
     let client_response = withhold_if_steps_unseen(kind, facts);
 
     // A handler can ask on purpose to abandon its record, which is respected. In the next two cases it has not chosen
-    // that: the engine has failed one of its calls, or it has panicked or timed out. Nothing has happened, so the key
-    // is released.
+    // that, so the key is released: the engine has failed one of its calls, or it has ended without a response, and an
+    // abandoned record would block its retries.
     let engine_caused_failure = facts.effects == Effects::Failed;
     let crash_would_block_key = kind == ResponseKind::NoResponse && facts.mode.abandoning_blocks_key();
 

@@ -1,8 +1,8 @@
 //! Writes a result as JSON for a later retry, and checks that the retry would read the same value back.
 //!
-//! A handler's call to another service returns `Some(())`, which is saved as `null`. After a crash, the retry reads
-//! that as `None`, and takes another path than the first attempt did. [`Encoded::of`] detects this at once, by reading
-//! the JSON back. Results need not implement `PartialEq`, so it compares the two values by a [`checksum()`].
+//! Suppose that a step or a job returns `Some(())`, which JSON writes as `null`. A retry would read that as `None`, and
+//! could take another path than the first attempt did. [`Encoded::of`] detects this at once, by reading the JSON back.
+//! Results need not implement `PartialEq`, so it compares the two values by a [`checksum()`].
 //!
 //! [`Value`] and [`ResultType`] hide the result's type, so that the engine is not compiled again for each type.
 
@@ -47,7 +47,7 @@ pub(in crate::run) trait Value {
     /// Returns whether the value is itself the `Err` of a `Result`, such as the `Err(SoldOut)` in `Ok(Err(SoldOut))`.
     ///
     /// `Attempt::commit` rolls its transaction back after such a *business error*. The check has to work for any type.
-    /// If users had to call a separate method for such results, `commit` would silently commit a sold-out order.
+    /// If these results needed a separate method, a user who called `commit` instead would commit a sold-out order.
     fn is_business_error(&self) -> bool;
 }
 

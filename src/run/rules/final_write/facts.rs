@@ -110,8 +110,9 @@ pub(in crate::run) enum StepHistory {
     IntentOnly,
     /// A step or a commit may have had a side effect.
     HalfDone,
-    /// As `HalfDone`, and the record lacks a value on which this attempt has acted: one from `Attempt::decide`, or the
-    /// error with which a commit was rolled back. The next attempt may therefore take another path.
+    /// A step or a commit may have had a side effect, and the record lacks a value that this attempt has got: one from
+    /// `Attempt::decide`, or the error with which a commit was rolled back. The next attempt may therefore take another
+    /// path.
     HalfDoneWithUnsavedChoice,
     /// In resumable mode, the run has not read the steps of earlier attempts. It has to assume that they had side
     /// effects.

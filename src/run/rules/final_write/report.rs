@@ -1,8 +1,8 @@
 //! How a handler asks for its run to end.
 //!
-//! When a handler returns, the HTTP layer or `Once` sums its response up in a [`WorkReport`]. That says which
-//! [`FinalWrite`] should end the key's record in the store, and what a client would conclude from the response. For
-//! example, a 201 asks to be stored, and a 503 before any side effect asks for the key to be released.
+//! When a handler returns, `layer::response::classify` or `once::job` sums its response up in a [`WorkReport`]. That
+//! says which [`FinalWrite`] should end the key's record in the store, and what a client would conclude from the
+//! response. For example, a 201 asks to be stored, and a 503 before any side effect asks for the key to be released.
 //!
 //! The report is only a request. [`choose_conclusion`](super::choose_conclusion) checks it against what the handler has
 //! really done.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-/// The default lease if a retry would repeat the handler's side effects, as with `OnAbandoned::Rerun`.
+/// The default lease if a retry would repeat the side effects of a plain handler, as with `OnAbandoned::Rerun`.
 ///
 /// A running handler owns its key only while it renews its lease in the store. If the lease expires during a database
-/// failover, a retry takes the key over, and the card is charged twice. So this lease has to outlast a failover of 90
-/// s:
+/// failover, a retry can take the key over, and charge the card again. So this lease is long enough for a failover that
+/// takes 90 s:
 ///
 /// ```text
 ///   180 s   the lease
