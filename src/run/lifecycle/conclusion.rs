@@ -1,12 +1,12 @@
 //! Gathers the facts that decide whether the response of a finished handler may be stored.
 //!
 //! A handler asks to store "402 declined". But its call to the payment gateway has timed out, so the card may have been
-//! charged. A stored response is final, so the charge would never be booked. The handler's request, its [`WorkReport`],
-//! is therefore checked against what has really happened, the [`RunFacts`].
+//! charged. A stored response is final, so the charge would never be booked. What the handler asks for, its
+//! [`WorkReport`], is therefore checked against what has really happened, the [`RunFacts`].
 //!
-//! The pure function [`choose_conclusion`] makes that decision. [`conclude`] collects the facts for it, and applies the
-//! result to the state of the *run*, which is this execution of the handler. It holds the run's lock throughout, so
-//! that no further call can start in between.
+//! The pure function [`choose_conclusion`] in `run::rules` makes that decision. [`conclude`] collects the facts for it,
+//! and applies the result to the state of the *run*, which is this execution of the handler. It holds the run's lock
+//! throughout, so that no further call can start in between.
 //!
 //! * A *step* is a recorded call to another service, and the *journal* lists the steps of all attempts. A step is
 //!   *unresolved* if it has no result, or if an earlier attempt started it and this one has not come back to it.

@@ -80,7 +80,7 @@ async fn undo_until_found(run: &RunContext, run_guard: RunGuard) {
         return;
     }
 
-    // Most failed claims never arrive, so a drain does not wait for the delays. It gets one more look at once instead.
+    // Most failed claims never arrive, so a drain does not wait for the delays. It gets one more check at once instead.
     let mut drains = run_guard.leave_and_subscribe_to_drains();
     let policy = &run.engine.policy;
     let delays = if policy.retries.reruns() { &RECHECK_DELAYS[..RECHECKS_WITH_RERUNS] } else { &RECHECK_DELAYS[..] };
@@ -102,7 +102,7 @@ async fn undo_until_found(run: &RunContext, run_guard: RunGuard) {
 /// Sends the write that undoes the claim, and retries it for as long as the claim's record could block its key.
 async fn undo_once(run: &RunContext) -> Retried {
     // A takeover has claimed the record of an interrupted run. Deleting it would erase the trace of that run, so only
-    // its lease is ended. Any other claim has created its record, which is deleted.
+    // its lease is ended. Any other claim can only have created a new record, which is deleted.
     let was_takeover = run.claim().replaces.is_some();
     let mut final_write = if was_takeover { FinalWrite::Abandon } else { FinalWrite::Release };
 

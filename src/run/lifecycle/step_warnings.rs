@@ -6,10 +6,12 @@
 //!
 //! | for example, the handler | the response is | [`StepWarning`] |
 //! | --- | --- | --- |
-//! | takes the timeout of a charge for a decline | not stored | `Failed` |
-//! | has renamed a step since the earlier attempt | not stored | `NotReplayed` |
-//! | ignores a failed step, in a mode that allows that | stored | `StoredDespiteUnresolved` |
-//! | omits a step that an earlier attempt has finished | stored | `LeftOut` |
+//! | is resumable, and takes the timeout of a charge for a decline | not stored | `Failed` |
+//! | is resumable, and omits a step of an earlier attempt | not stored | `NotReplayed` |
+//! | is plain, and succeeds after it has cancelled a step | stored | `StoredDespiteUnresolved` |
+//! | is plain, and succeeds without a step that an earlier attempt has finished | stored | `LeftOut` |
+//!
+//! A *resumable* handler is safe to run again, whereas a *plain* one may have side effects outside of its steps.
 //!
 //! This module does not decide whether the response is stored. `conclusion` creates a [`StepAudit`] before that
 //! decision, and asks it for the warnings afterwards. The *journal* is the list of the steps of all attempts.

@@ -98,7 +98,7 @@ fn encode_journal(run: &RunContext) -> Option<StoredResponse> {
     let has_transaction = run.has_begun_transaction();
     let mut journal = run.journal();
     if has_transaction {
-        // The work has gone on with its transaction, so it treats the steps that have just failed as optional.
+        // Work that has used its transaction counts as having carried on without the steps that have just failed.
         journal.continue_after_failures();
     }
     // Include the results of the work's database commits, and say which steps have never sent their call.

@@ -103,7 +103,8 @@ pub(in crate::run) async fn reclaim(run: &RunContext, unused_claim: Option<Token
             State::Abandoned { .. } => {}
         }
 
-        // A recovery may refund what a handler would book, so neither continues after the other has owned the record.
+        // A recovery may refund what a handler would book, so it never replaces another run. Nor does a handler get
+        // back a record that a recovery has reserved for itself.
         let involves_recovery = engine.role.is_recovery() || engine.policy.is_left_to_recovery(record.steps.as_ref());
         if involves_recovery || would_ignore_step(run, &record).await? {
             return Ok(Reclaimed::Impossible);
@@ -137,7 +138,7 @@ async fn would_ignore_step(run: &RunContext, record: &Record) -> Result<bool, St
 
 /// Records in the run's state that it is about to replace another run, or returns `false` if it must not do that.
 ///
-/// The check and the change share one hold of the lock. So the code that ends the run cannot miss the other owner.
+/// The check and the change share one hold of the lock. So the run cannot decide how it ends in between.
 fn try_begin_replacing_other_run(run: &RunContext) -> bool {
     let mut state = run.state();
 

@@ -35,7 +35,7 @@ use crate::{
 /// Claims are marked while [`Engine::lead_of_marks`] is above this, because a few steps in a row may be a coincidence.
 const CLEAR_LEAD: u32 = 8;
 
-/// The maximum lead. Each claim subtracts 1, so after the last run that needed a mark, 256 more claims get one.
+/// The maximum lead. Each claim subtracts 1, so after the last run that needed a mark, at most 256 more claims get one.
 const MAX_LEAD: u32 = CLEAR_LEAD + 256;
 
 /// How long a commit waits for its mark. On SQLite, the application may hold the lock that the renewal needs.

@@ -7,7 +7,7 @@
 //!
 //! A write replaces the whole list, which leads to three rules:
 //!
-//! * A run reads or writes one list at a time, under its `steps_lock`.
+//! * While its handler is running, a run reads or writes one list at a time, under its `steps_lock`.
 //! * If another run has owned the record in the meantime, this run reads the list before it writes. Otherwise it would
 //!   erase the other run's finished steps.
 //! * A write that has failed may still arrive and replace a newer list, so the journal remembers such failures.
@@ -141,13 +141,13 @@ async fn read_steps(run: &RunContext) -> Result<Fenced, StoreError> {
     Ok(Fenced::Applied)
 }
 
-/// Returns the steps in a record's list, or `None` if the record has no list that shows any progress.
+/// Returns the steps in a record's list, or `None` if the record has no list, or an empty one with an [`EndMark`].
 fn decode_step_list(record: &Record) -> Result<Option<Vec<StoredStep>>, StoreError> {
     let Some(step_list) = &record.steps else { return Ok(None) };
     let steps = decode(step_list)?;
 
-    // A run without steps may write an empty list just to say how it has ended. If that counted as progress, the layer
-    // would take the work for half done, and would refuse to store its 500.
+    // A run without steps may write an empty list just to say how it has ended. If that counted as progress, a
+    // `recommended` layer would take the work for half done, and would refuse to store its 500.
     if steps.is_empty() && EndMark::is_in(step_list) {
         return Ok(None);
     }

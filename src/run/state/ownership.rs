@@ -5,7 +5,7 @@
 //! run noticing. So the store alone decides who the owner is, and [`Ownership`] only holds what the run has last heard.
 //!
 //! The code that calls the store reports each reply here. Before the handler starts a *step*, a call to another
-//! service, it checks here that the lease is still valid. Nothing in this file calls the store.
+//! service, `run::steps` checks here that the lease is still valid. Nothing in this file calls the store.
 //!
 //! Two states change independently. [`LeaseStatus`] follows the store's replies, and [`RunStage`] follows the run:
 //!

@@ -2,11 +2,12 @@
 //!
 //! | task | what it does | it backs off |
 //! | --- | --- | --- |
-//! | purge | deletes expired records | while [`Usage::requests`] does not change |
+//! | purge | deletes expired records | while [`Usage::requests`] does not change and nothing expires |
 //! | recovery scan | finds work that a crash has left half done | until [`Usage::require_scan`] is called |
 //!
 //! Work can only be half done if the handler has *steps*, which are recorded side effects such as a charge. Many
-//! handlers have none, so the first sign of a step is what ends the scan's backoff.
+//! handlers have none, so the scan backs off until the first sign of a step, unless the layer's options already
+//! announce such work.
 //!
 //! Layers can be nested, and a step in one of them can leave work for the scan of another. So one [`Usage`] can
 //! *follow* another, and then needs its scan as soon as that *leader* does.

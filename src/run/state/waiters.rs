@@ -12,7 +12,7 @@
 //! | --- | --- | --- |
 //! | the stored response | [`Found::Response`] | replays it without a store call |
 //! | a rejection that all duplicates would get | [`Found::Rejection`] | claims at once, and so do all others |
-//! | anything else | [`Found::Nothing`] | becomes the head, and claims |
+//! | anything else that ends its wait | [`Found::Nothing`] | becomes the head, and claims |
 //!
 //! Each request has a [`Waiter`], which does nothing unless the request has to wait.
 

@@ -10,7 +10,8 @@
 //! | times out, or its process dies | none | is blocked, and at first told to come back later |
 //!
 //! A *step* is a recorded call to another service. It only makes sense if retries run the handler again, so a layer
-//! that runs requests at most once *refuses* it.
+//! that runs requests at most once *refuses* it, unless it has a recovery function. A record with steps allows a rerun
+//! without any mark.
 //!
 //! [`WorkStatus`] also holds what a second idempotency layer, inside the one that owns the key, has reported.
 
@@ -38,7 +39,8 @@ enum KeyFate {
     Open,
     /// The work has ended, and its response is being stored.
     StoringResponse,
-    /// The key's record is being deleted, or the work's own transaction has already stored the response.
+    /// The key's record is being deleted, or the work's own transaction has stored the response while its body is still
+    /// streaming.
     Closed,
 }
 

@@ -50,7 +50,7 @@ impl Run {
             Err(error) => error,
         };
 
-        // For example, an insert has violated a unique index, and the handler has answered with 409. The database
+        // For example, an insert has violated a unique index, and the handler has declared its 409 final. PostgreSQL
         // refuses to commit after that. Every retry would end in the same way, so the 409 is stored without the writes.
         if is_explicit_error && self.context.commit_refusal() == Some(CommitRefusal::FailedStatement) {
             self.warn(&Event::WritesRolledBack(self.id()));
