@@ -21,7 +21,7 @@
 //! A method that takes a closure is compiled again for every closure, in the user's crate. So it only awaits the user's
 //! future and converts its result. The code before and after that is not generic. It returns boxed futures, because an
 //! `async fn` is compiled in the crate that polls it. The user's future is never stored as a trait object, so a step is
-//! `Send` if and only if its closure is.
+//! `Send` if and only if its closure and that future are.
 
 // The public methods of `Attempt`. Rustdoc shows them in the order of these modules, and the blank lines keep rustfmt
 // from sorting the modules.

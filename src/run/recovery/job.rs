@@ -137,7 +137,8 @@ impl RecoveryJob {
         // if a client's retry may. The user's option `on_abandoned` decides:
         //
         // * `Refuse` never allows it.
-        // * `ask` has a callback, which is asked during the claim. If the function runs, the callback has agreed.
+        // * `ask` has a callback, which is asked during the claim if the record has such a step. The function then runs
+        //   only if the callback agrees.
         // * All other values allow it.
         //
         // `needs_settling` is true for the first two.

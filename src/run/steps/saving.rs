@@ -1,4 +1,4 @@
-//! Makes sure that a call's result is in the store before the handler gets it.
+//! Makes sure that a step's result is in the store before the handler gets it.
 //!
 //! A *step* is a handler's call to another service, whose result is saved so that a retry need not repeat it. Suppose
 //! that a handler got the result of a charge, shipped the order, and crashed before that result was saved. The retry

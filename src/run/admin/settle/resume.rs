@@ -7,8 +7,8 @@
 //! The command does not run the handler. It only edits the list of steps in the key's record:
 //!
 //! 1. `resume` checks that the operator's information is not outdated, and that the change is valid.
-//! 2. `take_over` makes the command the record's owner, so that no retry runs in between. The record's *fencing token*,
-//!    the ID of its owner, changes with that *claim*.
+//! 2. `take_over`, in the parent module, makes the command the record's owner, so that no retry runs in between. The
+//!    record's *fencing token*, the ID of its owner, changes with that *claim*.
 //! 3. `resume_as_owner` writes the new list, and leaves the record *abandoned* again, without an owner. The next retry
 //!    or automatic recovery continues from there.
 //!

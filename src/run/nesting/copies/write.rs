@@ -7,12 +7,14 @@
 //! * The *link* lets an operator find the copy from the nested key. It goes into the first free one of a few numbered
 //!   *slots*. See [`links`](crate::run::nesting::links).
 //!
-//! There are two ways in, and they differ in what happens if the link cannot be written:
+//! There are two ways in, and they differ in what happens if the store fails to write the link:
 //!
-//! | method | the original is | without a link |
+//! | method | the original is | after that failure |
 //! | --- | --- | --- |
 //! | [`CopyKeeper::keep_early`] | not stored yet | no copy is written, and the original is kept longer instead |
 //! | [`CopyKeeper::keep`] | already stored | the copy is written anyway |
+//!
+//! If all slots are taken, both methods write the copy without a link.
 //!
 //! A store has no plain insert. Each record is first *claimed* with a token that identifies its owner, and then
 //! *completed* with its content.
@@ -134,8 +136,9 @@ impl CopyKeeper {
     async fn hashes_to_try(&self) -> impl Iterator<Item = Uuid> + use<> {
         let mut first = self.hashes.primary;
 
-        // Encryption may have been switched on or off since an earlier attempt wrote its copy, under another hash. That
-        // copy is used again. A second one would leave the first behind when the outer run cleans up.
+        // The keying of fingerprints may have been switched on or off since an earlier attempt wrote its copy, under
+        // another hash. That copy is used again. A second one would leave the first behind when the outer run cleans
+        // up.
         if let Some(other) = self.hashes.other_keying
             && self.engine.store.fingerprint_keys().is_some()
             && let Ok(Some(_)) = self.read_copy(other).await
@@ -235,6 +238,6 @@ impl CopyKeeper {
 /// Returns whether the state of its steps may keep a run from storing even a successful result.
 fn may_prevent_storing(journal: &Journal) -> bool {
     // `Effects` is ordered from harmless to worst. Each variant after `Finished` is a failure or an unknown outcome. A
-    // restriction means that an earlier attempt has started a step which this one has not called again.
+    // restriction means that a step is unresolved, such as an earlier attempt's charge that this one has omitted.
     journal.effects() > Effects::Finished || journal.restriction(EndsWith::Success).is_some()
 }

@@ -227,8 +227,7 @@ impl Finding {
 
     /// Returns the lane for a record that is new or has changed, and of which only the summary is known.
     pub(super) fn lane_by_summary(&self) -> Lane {
-        // A summary has no steps, but the record's lifetime is a hint. The first two are for requests that may have
-        // work.
+        // A summary has no steps, but the record's lifetime is a hint.
         let may_have_work = match Kept::of(&self.summary) {
             Kept::UntilFinished | Kept::ForLongRetention => true,
             // `OnAbandoned::Refuse` and `ask` give this lifetime to every record, with or without steps.
@@ -250,7 +249,7 @@ impl Finding {
         if may_be_recoverable && !is_scheduled { Lane::Recoverable } else { Lane::Waiting }
     }
 
-    /// Returns whether the status is [`Status::Blocked`].
+    /// Returns whether this is the key of an interrupted handler that may run only once. Refused keys do not count.
     pub(super) fn is_blocked(&self) -> bool {
         matches!(self.status, Status::Blocked { .. })
     }

@@ -7,8 +7,8 @@
 //! So the records wait in three queues, called *lanes*, and the scan reads a batch of each in turn. Neither a long lane
 //! nor one whose lookups fail can then starve another.
 //!
-//! One read is enough to schedule a recovery, however late that is due. Until the recovery has ended, the record moves
-//! to the least urgent lane. So a backlog can delay a recovery, but not starve it.
+//! One read is enough to schedule a recovery, however late that is due. Until the recovery has ended, the record waits
+//! in the least urgent lane. So a backlog can delay a recovery, but not starve it.
 
 use std::{
     cmp::Reverse,

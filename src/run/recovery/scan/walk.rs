@@ -7,11 +7,11 @@
 //! The shortcuts all use the index on `purge_at`, the time at which a row may be deleted:
 //!
 //! * The store *marks* a record that may be half finished, by setting its `purge_at` decades ahead ([`MARKED`]).
-//! * An unmarked record has a `purge_at` of its creation plus its *retention*. So a range of `purge_at` selects the
-//!   records of a certain age.
+//! * PostgreSQL usually leaves a new record unmarked, with a `purge_at` of its creation plus its *retention*. So a
+//!   range of `purge_at` selects the records of a certain age.
 //!
 //! A request creates its record with a *claim*, and owns it for the time of a *lease*, which it renews while it runs.
-//! So a record counts as abandoned only one lease after the crash.
+//! So a record counts as abandoned only when that lease has ended, some time after the crash.
 //!
 //! Each walk decides when its next page is due, so that the scan leaves the store to the application most of the time.
 
@@ -46,7 +46,7 @@ const MAX_SLEEP: Duration = Duration::from_secs(5);
 const FALLBACK_PAGE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Speeds a fallback listing up in a large table: the time between two pages is at most this time divided by the number
-/// of pages so far. That is less than [`FALLBACK_PAGE_INTERVAL`] from page 360 on. A million records then take half a
+/// of pages so far. That is less than [`FALLBACK_PAGE_INTERVAL`] after page 360. A million records then take half a
 /// day, and ten million take a day.
 const FALLBACK_TIME_SCALE: Duration = Duration::from_secs(6 * 60 * 60);
 

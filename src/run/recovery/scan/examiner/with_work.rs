@@ -229,7 +229,7 @@ async fn extend_legacy_lifetime(
     if !finding.is_summary_current(record) || expires_in >= EXPIRY_MARGIN {
         return Ok(());
     }
-    // The record does not name its version. But a lifetime that is clearly below seven days was configured on purpose.
+    // The record does not name its version. But a lifetime that is clearly below seven days is an ordinary TTL.
     let lifetime = *abandoned_for + expires_in;
     if lifetime <= LATE_RETRIES - EXPIRY_MARGIN {
         return Ok(());

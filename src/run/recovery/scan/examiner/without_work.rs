@@ -52,7 +52,8 @@ impl Examiner {
             }
         }
 
-        // A receipt is the row that a transaction of the request has left. A request that has one may always run again.
+        // A receipt is the row that a transaction of the request has left. It lifts the block of a handler that
+        // otherwise runs at most once.
         if abandoned.has_receipts {
             return Status::NothingToDo;
         }
