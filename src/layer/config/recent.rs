@@ -1,8 +1,10 @@
 //! Remembers the bodies of recent webhooks, so that `warnings` can report an ID that is used for two events.
 //!
 //! Suppose that the user takes the order's ID for the event's ID. "Order paid" and "order refunded" then count as one
-//! event, and the second is silently skipped. The store cannot reveal that, because it keeps no hash of a webhook's
-//! body: some senders change the body when they redeliver an event. So this table keeps such hashes in memory.
+//! event, and the second is silently skipped. The store cannot reveal that, because by default it keeps no hash of a
+//! webhook's body. Some senders change the body when they redeliver an event, and the idempotency keys that the handler
+//! sends to other services derive from the stored hash, so that hash has to stay the same. This table therefore keeps
+//! hashes of the bodies in memory.
 //!
 //! It only serves a warning, so it may forget deliveries.
 

@@ -1,11 +1,11 @@
 //! Selects the first requests of each route for a check that is too expensive for all of them.
 //!
-//! For example, `warnings` searches request bodies for passwords. A route such as `POST /users` always gets similar
+//! For example, `warnings` searches request bodies for passwords. A route such as `POST /users` usually gets similar
 //! bodies, so a [`Sampler`] selects only its first hundred. It also has a flag for each route, so that the warning is
 //! logged only once.
 //!
-//! The table has a fixed size, because clients can invent any number of paths. It only serves warnings, so it does no
-//! harm if two routes share a slot.
+//! The table has a fixed size, because clients can invent any number of paths. If it is full, routes share a slot,
+//! which can only cost a warning.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},

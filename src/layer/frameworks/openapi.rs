@@ -285,7 +285,7 @@ fn can_occur(rejection: &Rejection, shared: &Shared) -> bool {
         Rejection::TimedOut => policy.run_timeout.is_some(),
         // Only the application knows the statuses of its custom rejections.
         Rejection::Custom { .. } => false,
-        // This follows work that is left half done, and the options do not show whether a handler can do that.
+        // This can follow any step or commit, and the options do not show whether a handler uses those.
         Rejection::NotCommitted => true,
         // Even a layer that otherwise proceeds without its store sends this. If the store has reported a running
         // request with the same key and then fails, the duplicate must not run beside it.

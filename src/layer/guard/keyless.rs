@@ -1,8 +1,9 @@
 //! Gives a request without an idempotency key a random one, if the layer has the option `guard_keyless`.
 //!
-//! A handler may take an `Attempt` or the layer's transaction as an argument. Both exist only for a request that has a
-//! *record* in the store, and a record needs a key. With a random key, the same handler also serves clients that send
-//! none. No retry can find that record, so nothing is deduplicated. `read` calls this module when it has found no key.
+//! A handler may take an `Attempt` or the layer's transaction as an argument. The layer provides them only for a
+//! request with a key. With a random key, the same handler also serves clients that send none. No retry can find the
+//! *record* that the store keeps for that key, so nothing is deduplicated. `read` calls this module when it has found
+//! no key.
 
 use std::{sync::Arc, time::Duration};
 

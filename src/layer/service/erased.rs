@@ -2,7 +2,7 @@
 //!
 //! `guard` is large. If it were generic, an application would compile it again for each of its service types. So the
 //! Tower service wraps each request's body and the inner service in a [`ServiceExchange`], which `guard` uses as a
-//! `dyn Exchange`. Only this thin adapter is generic.
+//! `dyn Exchange`. This thin adapter is compiled for each service type instead.
 //!
 //! The inner service's error and an unread response body have to pass through `guard` too. They travel as [`Erased`]
 //! values, and the service's future, which knows their types, downcasts them again.

@@ -65,8 +65,8 @@ impl Warnings {
 
     /// Warns if an event's ID has recently arrived with another body, because the two deliveries count as one event.
     fn of_reused_id(&self, rules: &Rules, id: &RecordId, body: &[u8]) {
-        // By default, the layer does not compare the bodies of webhooks. If the user has chosen to compare them, a
-        // reused ID is rejected instead of skipped, which has its own warning.
+        // By default, the layer does not compare the bodies of webhooks. With a fingerprinter of the user's choice, a
+        // delivery that differs is rejected instead of skipped, which has its own warning.
         if !rules.fingerprint.is_constant() {
             return;
         }

@@ -5,7 +5,7 @@
 //!
 //! 1. `serve` creates it with the original request, and starts `guard`.
 //! 2. If the handler has to run, [`HandlerCall::call`] passes that request on. It keeps the original response, and
-//!    gives `guard` a copy. For a duplicate, this never happens.
+//!    gives `guard` a copy. If `guard` responds from the store or rejects the request, this is skipped.
 //! 3. When `guard` has returned, `serve` takes back the original response, or else the request.
 //!
 //! `serve` and `guard` share the value by reference, so its fields are `Cell`s.
@@ -105,9 +105,9 @@ impl<'a> HandlerCall<'a> {
         let mut request = self.request.take().expect("`guard` calls the handler at most once");
 
         if let Some(mut attempt) = from_guard.extensions_mut().remove::<Attempt>() {
-            // At the end of a streamed response, the layer waits until all clones of the `Attempt` are dropped. But
-            // actix-web keeps the request, and so this clone, until the response has been sent. Parking excludes this
-            // clone from that wait.
+            // At the end of a streamed response, a resumable layer waits until all clones of the `Attempt` are dropped.
+            // But actix-web keeps the request, and so this clone, until the response has been sent. Parking excludes
+            // this clone from that wait.
             attempt.park();
             request.extensions_mut().insert(attempt);
             copy_accepted_encodings(from_guard.headers(), &mut request);
@@ -157,8 +157,8 @@ impl<'a> HandlerCall<'a> {
     }
 }
 
-/// Rejects a request with a key if its worker is about to stop, which would interrupt the handler halfway. Returns
-/// `None` for any other request.
+/// Rejects a request that may have a key if its worker is about to stop, which would interrupt the handler halfway.
+/// Returns `None` for any other request.
 pub(super) fn reject_if_stopping(shared: &Shared, entry: Entry, info: RequestInfo) -> Option<Response<Bytes>> {
     let may_start_run = entry == Entry::Guarded;
     if !may_start_run || !shared.is_stopping.load(Ordering::SeqCst) {

@@ -7,7 +7,7 @@
 //! flags (1 byte)   length (4 bytes)   content
 //! 0x00             12                 a message
 //! 0x00             40                 another message
-//! 0x80             16                 grpc-status: 14      <- the last frame; in Connect, 0x02 and JSON
+//! 0x80             17                 grpc-status: 14      <- the last frame; in Connect, 0x02 and JSON
 //! ```
 //!
 //! The flags and the length are a frame's *prefix*. The layer feeds a response's body to a [`LastFrame`], piece by

@@ -56,8 +56,8 @@ impl Fingerprinter {
         }
 
         match self.find_stored_format(retry, record, as_stored)? {
-            // Release 0.1.0 derived no keys for other services from the fingerprint. So its record can get the current
-            // one, which tells more callers apart.
+            // A record of 0.1.0 has no steps, whose keys for other services would derive from its fingerprint. So it
+            // can get the current one, which tells more callers apart.
             Format::V0_1_0 => Some(retry.own),
             // The first request may have called a payment gateway, with an idempotency key that derives from the stored
             // fingerprint. The retry has to send the same key, or the gateway would charge again.

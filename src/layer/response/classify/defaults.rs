@@ -18,7 +18,7 @@
 //! | 500 from a handler without steps, in a layer with default options | `Done` |
 //! | 500 after a step | `Interrupted` |
 //! | 500 in a resumable layer, before any step or commit | `NothingDone` |
-//! | 422 in a recommended layer, before the handler has started anything | `NothingDone` |
+//! | 422 in a recommended layer, before any step, commit or transaction | `NothingDone` |
 //!
 //! In each function, the first rule that applies wins, so their order matters.
 
