@@ -5,19 +5,20 @@
 //!
 //! | function | applies to | effect |
 //! | --- | --- | --- |
-//! | [`replace_token`] | a started record | gives it a new owner's token and lease |
+//! | [`replace_token`] | a started record | gives its owner a new token, so that writes with the old token fail |
 //! | [`keep_abandoned`] | an abandoned record | changes when it expires |
 //! | [`erase`] | a completed record | replaces the response and deletes the receipts, but the key stays used |
 //! | [`forget`] | a completed record | deletes it, so that the key counts as new |
 //! | [`amend`] | a completed record | gives it a new response, token and expiry |
 //!
-//! Each write names the *token* that it expects in the record, and returns [`Fenced::Lost`] if another owner has
-//! replaced that token. *Receipts* are rows of a second table, which hold the results of the request's own
-//! transactions.
+//! Each write names the *token* that it expects in the record, and returns [`Fenced::Lost`] if the record has another
+//! one. *Receipts* are rows of a second table, which hold the results of the request's own transactions.
 //!
 //! No write waits long for a lock. It fails with [`Retry::RowLocked`], and the caller tries again without holding a
-//! connection meanwhile. In the SQL, `{$5::int8}` is the time that lies `$5` microseconds from now, and `{settings …}`
-//! sets the lock timeout. [`statements`](super::statements) explains all placeholders.
+//! connection meanwhile.
+//!
+//! In the SQL, `{$5::int8}` is the time that lies `$5` microseconds from now, and `{settings …}` sets the lock timeout.
+//! [`statements`](super::statements) explains all placeholders.
 
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ use crate::{
 /// Replaces the token `$9` of a record with `$3`, unless the record is locked.
 ///
 /// `owned` finds the record without a lock, and `unlocked` tries to lock it. Together they tell three results apart: no
-/// row if the record has another owner, 0 if it is locked, and 1 if it was written.
+/// row if the caller has lost the record, 0 if it is locked, and 1 if it was written.
 ///
 /// If the record already has `$3`, an earlier try has succeeded and its reply was lost (`is_repeated`). The row is then
 /// written unchanged, so that this commit waits until a synchronous standby has the earlier write too.

@@ -8,7 +8,8 @@
 //!   slow. Each owner writes its own token into the record, so the token then differs.
 //! * The handler has ended the transaction itself.
 //!
-//! [`complete`] has two ways to do that, whose conditions and parameters have to stay alike:
+//! [`transaction`](super::transaction) calls [`complete`] once the handler has returned. There are two ways to
+//! complete, whose conditions and parameters have to stay alike:
 //!
 //! | way | when | commit |
 //! | --- | --- | --- |
@@ -166,9 +167,9 @@ pub(super) const HAS_ROLE: &str = "current_setting('role') not in ('none', sessi
 
 /// A further condition on the record `t`, which is false once the run has been given up on purpose.
 ///
-/// A run owns its record until `lease_until`. If a commit times out, the middleware may stop waiting and end that
-/// lease, and the commit must not succeed afterwards. Ending a lease sets `lease_until` to no later than `updated_at`.
-/// A lease that has merely expired is still later than `updated_at`, and allows the commit.
+/// A run owns its record until `lease_until`. If a commit times out, the layer may stop waiting and end that lease, and
+/// the commit must not succeed afterwards. Ending a lease sets `lease_until` to no later than `updated_at`. A lease
+/// that has merely expired is still later than `updated_at`, and allows the commit.
 pub(super) const UNLESS_ABANDONED: &str = "and t.lease_until > t.updated_at";
 
 /// Returns the body of [`Function::Complete`], which is the function form of [`COMPLETE_IN_TRANSACTION`]. Where that
@@ -225,9 +226,9 @@ fn parameters<'a>(call: &'a Call, handler_role: Option<&'a str>) -> Vec<Value<'a
 /// Read it from the inside out. The placeholders in braces are explained in [`statements`](super::statements).
 ///
 /// * `was` saves the handler's lock timeout. It has a row only while the handler's transaction is open.
-/// * `settings` sets two timeouts. If the commit never arrives, the idle timeout ends the session and unlocks the
-///   record. The lock timeout leaves time for a renewal of the run's own lease, which may wait for an fsync or a
-///   standby.
+/// * `settings` makes the commit durable, and sets two timeouts. If the commit never arrives, the idle timeout ends the
+///   session and unlocks the record. The lock timeout leaves time for a renewal of the run's own lease, which may wait
+///   for an fsync or a standby.
 /// * `offset 0` keeps the planner from merging the subqueries, so they run in this order.
 /// * `purge_at` tells the purge when to look at the row. It is indexed, so it is left alone if it is close enough.
 /// * `returning` restores the handler's lock timeout and role for the commit, which checks deferred constraints.

@@ -1,6 +1,7 @@
 //! What the code that PostgreSQL shares with MySQL needs to know about PostgreSQL.
 //!
-//! That code is generic over a [`Dialect`], which [`PgDialect`] implements. It asks the dialect two things:
+//! That code is generic over a [`Dialect`], which [`PgDialect`] implements. The dialect prepares each connection, and
+//! answers two main questions:
 //!
 //! * Where is the table? The store's first call *resolves* it: it looks up the table's schema on the server, and builds
 //!   all statements for that name. The result is kept in [`Resolved`].
@@ -9,10 +10,10 @@
 //!
 //! | error | [`Retry`] |
 //! | --- | --- |
-//! | a broken connection | `Resend`: send the calls once more |
+//! | a broken connection | `Resend`: send the calls once more, unless that is unsafe |
 //! | a lock timeout | `RowLocked`: find the call with the locked row, and let it wait alone |
 //! | a deadlock or a serialization failure | `Conflict`: try a few more times |
-//! | one that every call would get, such as a full disk or a missing table | none |
+//! | one that every call would get, such as a full disk or a missing table | `Never` |
 //! | any other error of the server | `SplitBatch`: send each call alone |
 
 use std::{

@@ -8,10 +8,11 @@
 //! overwrite B's response. So each owner puts a unique *token* into the record, and each statement here is *fenced*: it
 //! changes only an unexpired record that has no response yet, and still has the caller's token.
 //!
-//! Most statements serve a [batch](super::batches) of concurrent writes, the *calls*, with one array element for each
-//! call. In the SQL, `{m.term}` or `{$6::int8}` is the time that lies that many microseconds from now, and
-//! `{settings …}` sets the lock timeout ([`statements`](super::statements) has the details). `{by_index}`, `limit`,
-//! `is true` and `m.ord + 0 = m.ord` only steer the planner.
+//! [`adapter`](super::adapter) chooses the statement and sends it. Most statements serve a [batch](super::batches) of
+//! concurrent writes, the *calls*, with one array element for each call. In the SQL, `{m.term}` or `{$6::int8}` is the
+//! time that lies that many microseconds from now, and `{settings …}` sets the lock timeout
+//! ([`statements`](super::statements) has the details). `{by_index}`, `limit`, `is true` and `m.ord + 0 = m.ord` only
+//! steer the planner.
 
 use std::time::Duration;
 

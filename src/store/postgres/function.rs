@@ -4,9 +4,9 @@
 //! either stores the response in the key's row (it *completes* the *record*), or inserts a *receipt*, a row with the
 //! result of an `Attempt::commit` closure. The commit must not happen unless that write has succeeded.
 //!
-//! Waiting for the write's result would hold the application's connection for one more round trip. A function raises an
-//! error unless it has written its row, so the store can send both at once, and the server skips the commit after an
-//! error:
+//! Waiting for the write's result would hold the application's connection for one more round trip. A function that
+//! makes the write raises an error unless it has written its row, so the store can send both at once, and the server
+//! skips the commit after an error:
 //!
 //! ```text
 //! select "idempotency_keys_complete_1"(...); COMMIT and chain

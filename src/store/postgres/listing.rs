@@ -30,7 +30,7 @@ use crate::store::{
 impl Listing for PostgresStore {
     type Row = PgRow;
 
-    /// A record is *marked* for the scan by a `purge_at` that is decades away. To save an index update, PostgreSQL
+    /// A record is *marked* for the scan by a `purge_at` that is decades away. To save an index update, this store
     /// usually sets that mark only when a request first renews its ownership of the record.
     const MARKS: Marks = Marks::AtRenewal;
 

@@ -1,8 +1,9 @@
 //! Writes parameters into the text of a statement, as SQL literals.
 //!
-//! The store cannot bind parameters behind a pooler that loses prepared statements, or when a write shares one message
-//! with its commit. The values come from clients, so this module is what prevents SQL injection. It writes all texts
-//! and bytes in hexadecimal, and so no value can end its literal early:
+//! [`Protocol::Text`](super::protocol::Protocol::Text), which serves poolers that lose prepared statements, cannot bind
+//! parameters. Neither can a call of a [server-side function](super::function), which shares one message with its
+//! commit. The values come from clients, so this module is what prevents SQL injection. It writes all texts and bytes
+//! in hexadecimal, and so no value can end its literal early:
 //!
 //! | value | literal |
 //! | --- | --- |

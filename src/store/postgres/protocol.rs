@@ -1,8 +1,8 @@
 //! Sends one statement with its parameters, either prepared or as text.
 //!
-//! Prepared statements are fastest, but some connection poolers lose them. So the store has three [`Protocol`]s. The
-//! rest of the store does not care which one is in use: it lists the parameters as [`Value`]s, and [`execute`] either
-//! binds them or writes them into the text as [`literals`]. Timeouts and retries are left to the callers.
+//! Prepared statements are fastest, but some connection poolers lose them. So the store has three [`Protocol`]s. A
+//! caller lists its parameters as [`Value`]s, which are the same for all three, and [`execute`] either binds them or
+//! writes them into the text as [`literals`]. Timeouts and retries are left to the callers.
 //!
 //! The constructors of [`Value`] cover the columns of the store's table. A row, or *record*, is identified by a *scope*
 //! (the user or tenant) and an idempotency *key*. Its *token* is the UUID of the request that owns it.

@@ -34,8 +34,8 @@ use crate::{
 
 /// Marks a receipt's statement that must not be prepared under a name, because a pooler would lose it.
 ///
-/// An application may wrap the store in its own `Store`, and build a new statement from this one's text. That would
-/// lose a field, so the mark is in the text.
+/// An application may wrap the store in its own `Store`, and build a new statement from this one's text. A flag in a
+/// field would then be lost, so the mark is in the text.
 const UNNAMED: &str = " /* unnamed */";
 
 /// A condition that is true in a session that acts as a replica, and therefore checks no foreign keys.

@@ -1,7 +1,8 @@
 //! Adds missing indexes and constraints to the store's tables, while the application keeps writing.
 //!
-//! A table can lose them when it is copied, swapped or restored. Without its unique index, for example, two requests
-//! with the same idempotency key could both run. So each migration ends with `Table::repair`, which works in a loop:
+//! A table can lose them when it is copied, swapped or restored. Without its unique index, for example, the server
+//! rejects the `on conflict` insert with which each request begins. So each migration ends with `Table::repair`, which
+//! works in a loop:
 //!
 //! 1. Ask [`inspection`] for the most urgent [`Change`].
 //! 2. Make that change. If a lock is in the way, pause instead of making other writes queue up.

@@ -11,7 +11,7 @@
 //!
 //! Seeing the first write is not enough to report success. If its session ended while it waited for a synchronous
 //! standby, that write exists on the primary alone, and a failover would lose it. So [`confirm`] writes the row once
-//! more, and waits for that commit. It runs after each batch of writes, or *calls*.
+//! more, and waits for that commit. [`adapter`](super::adapter) runs it after each batch of writes, or *calls*.
 
 use std::iter;
 

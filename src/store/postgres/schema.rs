@@ -142,7 +142,7 @@ comment on column {name}.purge_at is 'never later than expires_at; the purge fin
             // Another call has looked the table up before, when it may have lacked the functions.
             earlier.set_functions(&migrated.functions);
         } else {
-            // This fails only if a concurrent call has just resolved the table, and its result works too.
+            // This fails only if a concurrent call is resolving the table, or has just done so.
             let _ = self.dialect.resolved.set(Arc::new(migrated.resolved));
         }
         Ok(())

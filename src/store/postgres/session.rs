@@ -9,6 +9,9 @@
 //!
 //! The writes of concurrent requests, the *calls*, share one statement, the *batch*. If that statement waits for one
 //! locked row, all of those requests wait, which is why the lock timeouts here are so short.
+//!
+//! [`protocol`](super::protocol) encodes the parameters, and [`timed_out`](super::timed_out) terminates statements that
+//! the server still runs after their timeout.
 
 use std::time::Duration;
 

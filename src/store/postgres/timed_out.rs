@@ -4,8 +4,9 @@
 //! statement waits for a locked table or a synchronous standby. Each retry would leave one more such session behind,
 //! until the server has no connections left.
 //!
-//! So [`Unanswered`] records each timeout. For a while after that, each connection that the store acquires first runs
-//! [`terminate_timed_out`]. The *statement time* is the store's configured timeout for one statement.
+//! So [`Unanswered`] records when `Table::fetch` gives up on a statement. For a while after that, each connection that
+//! the store acquires first runs [`terminate_timed_out`]. The *statement time* is the store's configured timeout for
+//! one statement.
 
 use std::{
     mem,

@@ -63,8 +63,8 @@ pub(super) const SELECT_START_TIME: &str = "select (extract(epoch from statement
 /// Clears a flag in the session that shows whether the closure has committed by itself.
 ///
 /// The store commits `off`, and then sets `on` inside the closure's transaction. A rollback returns to `off`, and only
-/// a commit keeps `on`. The flag has no unique value, because `pg_stat_statements` keeps an entry for each distinct
-/// `set` statement.
+/// a commit keeps `on`. It is a flag instead of a unique value, because `pg_stat_statements` keeps an entry for each
+/// distinct `set` statement.
 pub(super) const SET_COMMITTED_OFF: &str = "set tower_idempotency.committed = off";
 
 /// Reverses [`SET_COMMITTED_OFF`] within the closure's transaction, so the new value stays only if that transaction

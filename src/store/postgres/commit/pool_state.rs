@@ -3,10 +3,9 @@
 //! Such a transaction runs the application's closure, and then inserts a *receipt*, the row that proves that it
 //! committed. The best SQL for that depends on the pool's sessions and on the store's optional server-side functions.
 //! Asking the server each time would cost a round trip. So the first transaction asks, and later ones correct the
-//! answers when a statement fails.
+//! answers that turn out to be wrong.
 //!
-//! The flags only choose between forms of SQL, and publish no other data, so they are `Relaxed`. A transaction that
-//! reads an outdated flag meets the same error as the transaction that changed it.
+//! The flags only choose between forms of SQL, and publish no other data, so they are `Relaxed`.
 
 use std::sync::{
     Mutex, OnceLock, PoisonError,

@@ -4,10 +4,12 @@
 //! which tells a retry that the order exists. These things are left to do, in this order:
 //!
 //! 1. Check that the closure's transaction is still open, and lift the [guard](super::guards) against early commits.
-//! 2. Switch to the session's *first* role, which it had before the closure ran (see [`roles`](super::roles)).
+//! 2. If the session can switch roles, return to its *first* role, which it had before the closure ran (see
+//!    [`roles`](super::roles)).
 //! 3. Insert the receipt.
 //! 4. Switch back to the *last* role, with which the closure has left the session.
-//! 5. Make the session writable again, and commit. It was set to be read-only in case the transaction ended early.
+//! 5. Make the session writable again, and commit. Unless a pooler shares it, it was made read-only in case the
+//!    transaction ended early.
 //!
 //! Each round trip holds one of the application's connections. So the steps are joined into one *message*, which is a
 //! string of statements that the server runs up to the first error. The insert takes the cheapest form that is

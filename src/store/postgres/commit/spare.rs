@@ -61,7 +61,7 @@ impl Spare<Postgres> for CommitTransaction {
         // 6. It sets the flag to on. A rollback undoes this, so the flag stays on only after a commit.
         // 7. It shows the isolation level (the second row).
         //
-        // Only steps 2 and 7 return a row. If you add a statement that does, change the pattern for the rows below.
+        // The pattern below relies on steps 2 and 7 returning the last two rows.
         let statements = AssertSqlSafe(format!(
             "{REMOVE_SPARE_SAVEPOINT}; {SELECT_START_TIME}; {SET_COMMITTED_OFF}; {chain}; \
              {MARK_RUN}; {SET_COMMITTED_ON}; {SHOW_LEVEL}"

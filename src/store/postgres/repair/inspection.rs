@@ -8,7 +8,7 @@
 //!
 //! | what | without it |
 //! | --- | --- |
-//! | [`RECORD_KEY`] | nothing keeps a key from having two records |
+//! | [`RECORD_KEY`] | inserts fail, because their `on conflict` needs this index |
 //! | the defaults of `created_at` and `updated_at` | inserts fail |
 //! | [`TOKEN_KEY`], if receipts are used | the foreign key has nothing to refer to |
 //! | the receipts table, with [`RECEIPT_KEY`] | a transaction could commit twice |
@@ -239,7 +239,7 @@ impl Table {
             return Ok(None);
         };
 
-        // The server has written the statement, and has chosen by the size of the table. These beginnings have to match
+        // The query has chosen by the table's size whether the statement is concurrent. These beginnings have to match
         // the `format` calls in `Index::change_query`.
         let concurrent_starts =
             ["drop index concurrently ", "create index concurrently ", "create unique index concurrently "];

@@ -86,8 +86,7 @@ impl Lookups {
     /// Reads a record together with all other lookups that wait for a connection.
     pub(super) async fn look_up<D: Records>(&self, table: &Arc<Table<D>>, id: &RecordId) -> LookupResult {
         let (caller, receiver) = oneshot::channel();
-        // If this call comes from a second runtime, `register_caller` moves the store to its own thread. It returns whether
-        // the store is there now.
+        // If this call comes from a second runtime, `register_caller` moves the store to its own thread.
         let is_on_store_thread = table.home().register_caller();
         let next_batch = &self.next_batch[usize::from(is_on_store_thread)];
         // Only the lookup that starts a batch gets it back, so each batch has one task.

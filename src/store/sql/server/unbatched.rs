@@ -1,8 +1,9 @@
 //! Sends a write by itself, and retries it while its row is locked.
 //!
-//! Most writes share a statement with those of other requests, in a *batch*. A write that may have to wait must not do
-//! that. For example, a retry cannot become the owner of a key's row while the previous owner's transaction still has
-//! that row locked.
+//! Most writes share a statement with those of other requests, in a *batch*. The writes here do not, because they are
+//! rare or may have to wait. For example, a request that does not know whether its transaction has committed replaces
+//! the owner's token in its row, so that the transaction cannot commit later. That write has to wait while the
+//! transaction has the row locked.
 //!
 //! Waiting on the server would hold a connection for as long. So these statements fail quickly if the row is locked,
 //! and the waiting happens here, without a connection. Each try also needs one of a few
