@@ -1,8 +1,9 @@
 //! Tells the SQL code that all databases share how a MySQL or MariaDB table is named, and what its errors mean.
 //!
 //! The store may borrow connections from the application's pool. If a handler has run `use other_db` on one of them, a
-//! bare table name would lead to the wrong database. So the store's first call *resolves* the table: it asks the server
-//! which database has it, and caches the answer as [`Resolved`]. Statements then name both the database and the table.
+//! bare table name would lead to the wrong database. So the store's first call *resolves* the table: `schema` asks the
+//! server which database has it, and this module caches the answer as [`Resolved`]. Statements then name both the
+//! database and the table.
 //!
 //! The application may also give its pool connect options that name another database. The pool has then *moved*, and
 //! the next call resolves the table again.

@@ -1,14 +1,14 @@
 //! Decides from the number of a MySQL or MariaDB error whether the failed call is tried again, and how.
 //!
-//! The store sends the writes of many requests in one transaction, a *batch*, so one bad row fails them all. The
-//! [`Retry`] in each converted error tells the store how to save the others:
+//! The store sends the writes of many requests in one transaction, a *batch*, so one bad row fails them all. `dialect`
+//! converts each error with [`classify`], whose [`Retry`] tells `batch` and `session` how to save the others:
 //!
 //! | cause                            | `Retry`      | what the store does                                     |
 //! | -------------------------------- | ------------ | ------------------------------------------------------- |
 //! | the server rejects one row       | `SplitBatch` | resends each call alone, so that only the bad one fails |
 //! | another session has locked a row | `RowLocked`  | resends smaller groups, until the locked row is alone   |
 //! | a deadlock or a similar conflict | `Conflict`   | resends the same statements a few times                 |
-//! | the connection broke             | `Resend`     | resends the calls once                                  |
+//! | the connection broke             | `Resend`     | resends each call once, unless it is a release          |
 //! | anything else                    | `Never`      | returns the error                                       |
 //!
 //! An error number that only one statement expects is declared beside that statement.

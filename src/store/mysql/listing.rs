@@ -78,10 +78,8 @@ const SELECT_SUMMARIES: &str = "select scope, idempotency_key, attempt, status, 
 
 /// Reads the records after a position by the primary key, so a page costs the same wherever it begins.
 ///
-/// The condition names the rest of the current scope and the later scopes separately, because neither server uses an
-/// index to compare a pair.
-///
-/// In other words, it means `(scope, idempotency_key) > (?, ?)`.
+/// The condition means `(scope, idempotency_key) > (?, ?)`. It names the rest of the current scope and the later scopes
+/// separately, because neither server uses an index to compare a pair.
 const ACROSS_SCOPES: &str = " from {table} force index (primary) \
     where scope = ? and idempotency_key > ? or scope > ? order by scope, idempotency_key limit ?";
 

@@ -88,7 +88,7 @@ pub(super) struct Message {
     /// The quoted name of the records table.
     table: Arc<str>,
     text: String,
-    /// The number of statements from `statement`. SQL that other methods add is not counted.
+    /// The number of statements from `statement` or `from_sql`. SQL that other methods add is not counted.
     statements: usize,
     /// The bytes of all values, if they must stay out of the text. They are then sent first, into a session variable.
     hidden_values: Option<Vec<u8>>,

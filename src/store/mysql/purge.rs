@@ -54,7 +54,8 @@ async fn try_purge_batch(table: &Table, session: &mut Session, limit: usize) -> 
     let removed = delete_and_commit(table, session, &expired).await?;
 
     // The cursor is the `purge_at` at which the next batch begins. After the last batch, it goes back to 0, so that the
-    // next purge finds the rows that this one has skipped. It is only a hint, so `Relaxed` is enough.
+    // next purge finds the rows that this one has skipped because they were locked. It is only a hint, so `Relaxed` is
+    // enough.
     let may_have_more = removed == limit;
     let cursor = if may_have_more { last_purge_at } else { 0 };
     table.purge_cursor.store(cursor, Ordering::Relaxed);

@@ -12,8 +12,8 @@
 //!
 //! * [`Table::receipt_statement`] has a single text parameter, so that an application can run it with any driver. The
 //!   parameter holds five comma-separated [`Fields`], which the SQL splits again.
-//! * [`with_literal_fields`] has the fields as literals, which is cheaper. It is used if this crate sends the
-//!   statement.
+//! * [`with_literal_fields`] has the fields as literals, which is cheaper. `commit` sends this form if [`as_text`]
+//!   allows it.
 
 use super::{dialect::Table, protocol::TAG, receipts::receipts_name_for, safeguards::FAIL_UNLESS_WRITTEN};
 use crate::{

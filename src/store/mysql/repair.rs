@@ -15,7 +15,7 @@
 //!
 //! [`Table::check_structure`] changes nothing, and fails if a change that is not optional is needed.
 //!
-//! While `alter table` waits for its metadata lock, all writes queue behind it. So a change waits as briefly as it can,
+//! While `alter table` waits for its metadata lock, all writes queue behind it. So a change waits for at most a second,
 //! and is tried again after a pause.
 
 use std::time::Duration;
@@ -43,7 +43,8 @@ use crate::store::{
 /// More changes than a migration ever needs. The limit prevents an ineffective change from being repeated forever.
 const MAX_CHANGES: u32 = 32;
 
-/// On MariaDB, most tries do not wait for the metadata lock. One in this many does, because a busy table is never free.
+/// On MariaDB, most tries do not wait for the metadata lock. One in this many does, because a busy table may never be
+/// free.
 const TRIES_PER_LOCK_WAIT: u32 = 20;
 
 /// How long the store waits for one change, which may build an index on a large table.
@@ -162,7 +163,7 @@ impl Table {
             if let Some(flaw) = change.flaw {
                 return Err(flaw.unrepaired(&name, error));
             }
-            // Optional changes come last, so the store has all that it needs. The warning ends with the table's name.
+            // Optional changes come last, so the store has all that it needs. The table's name follows this text.
             warn_skipped(&name, "update the index on purge_at or the comments of");
             break;
         }

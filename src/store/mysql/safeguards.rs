@@ -14,8 +14,9 @@
 //! rollback:  RELEASE_SAVEPOINT; rollback; ALLOW_WRITES
 //! ```
 //!
-//! Each line is one message, and the server skips the rest of a message after an error. So a failed test prevents the
-//! commit behind it. The modules `transaction` and `commit` build the commit from the constants in this file.
+//! The store usually sends each of its lines as one message, and the server skips the rest of a message after an error.
+//! So a failed test prevents the commit behind it. The modules `transaction` and `commit` build the commit from the
+//! constants in this file.
 
 use sqlx::{AssertSqlSafe, Error, MySql, MySqlPool, Transaction};
 

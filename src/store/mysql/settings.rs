@@ -1,6 +1,7 @@
 //! Gives the store's statements the session settings that they rely on, and restores the session afterwards.
 //!
-//! The store may borrow a connection from the application, whose settings can be anything. It needs these:
+//! The store may borrow a connection from the application, whose settings can be anything. The store needs these
+//! settings:
 //!
 //! * Foreign key checks are on, because deleting a key's row has to cascade to the rows that depend on it.
 //! * The wait for a row lock is one second. Many requests share a transaction, and one locked row delays them all.

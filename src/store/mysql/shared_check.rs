@@ -1,9 +1,9 @@
 //! Lets concurrent callers share one yes-or-no query to the database.
 //!
-//! The store uses this to ask whether its user may read a certain table, which many requests can need to know at once.
-//! The query runs in its own task, and so outlives a caller that times out. If each caller started one, the queries
-//! would pile up during an outage, and then occupy the application's pool. So a caller joins the query that is running.
-//! A result is not cached: the next caller after it starts a new query.
+//! `receipts` uses this to ask whether the database user may read the receipts table, which each release of a key needs
+//! to know. The query runs in its own task, and so outlives a caller that times out. If each caller started one, the
+//! queries would pile up during an outage, and then occupy the application's pool. So a caller joins the query that is
+//! running. A result is not cached: the next caller after it starts a new query.
 //!
 //! There is one exception. A store starts on the Tokio runtime that first calls it. Once a second runtime calls, as
 //! with the workers of actix-web, the store *moves* to a dedicated thread for good. [`Home`] tracks that. A query from

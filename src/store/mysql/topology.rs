@@ -2,8 +2,7 @@
 //!
 //! If two requests have the same idempotency key, both try to insert its row, and the server's locks let only one
 //! succeed. In a cluster with several writable nodes, such as Galera, a lock applies to one node only. Two instances
-//! that use different nodes could then both run the request. Products that only speak MySQL's protocol are not
-//! supported, and get a warning too.
+//! that use different nodes could then both run the request. The [`UNSUPPORTED_PRODUCTS`] get a warning too.
 //!
 //! `MySqlStore::check` calls this module.
 

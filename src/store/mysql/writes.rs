@@ -7,7 +7,10 @@
 //!
 //! Suppose that a process pauses beyond its lease, and a retry takes the record over. The first process must not
 //! overwrite the retry's work. So each owner has a random *token*, and each statement matches only a row with that
-//! token. If it changes a row, the write is `Applied`, and otherwise it is `Lost`.
+//! token. A write that changes no row is `Lost`, unless [`recheck_lost_completions`] finds the record completed
+//! with its token.
+//!
+//! `adapter` passes batches to [`write_batch`], and `transaction` uses [`add_write`] within a handler's transaction.
 //!
 //! In the SQL, each `?` and `{at}` takes the next value from the function below it. `{at}` means now plus that value.
 //! `purge_at` is the indexed time from which the purge considers a row. It must not be later than `expires_at`, but may
@@ -140,7 +143,8 @@ pub(super) fn add_write(message: Message, call: &Call) -> Message {
 /// Renews a lease, and moves the record's expiry by the same amount. There are two `case` expressions:
 ///
 /// * `purge_at` stays if it is at most a year before the value that it would get. Otherwise it is set. That happens if
-///   the time for which the record is kept has changed a lot, or has become shorter.
+///   it would be too late, or if the record has yet to get the distant `purge_at` by which the recovery scan finds
+///   unfinished work.
 /// * `response_body` gets the new step list, unless that is empty or has a lower version than the stored one. A delayed
 ///   renewal could otherwise erase newer steps. The test from [`is_late`] has two placeholders.
 static RENEW: LazyLock<String> = LazyLock::new(|| {

@@ -1,8 +1,8 @@
 //! A Redis connection that replaces itself when it can no longer be used.
 //!
-//! redis-rs reconnects after a socket has closed. But if a host vanishes, the socket just falls silent, and after a
-//! failover, it still leads to the old primary. So a [`ManagedRedis`] sends each call on its current [`Link`], which is
-//! one redis-rs connection, and watches what happens:
+//! The `ConnectionManager` of redis-rs reconnects after a socket has closed. But if a host vanishes, the socket just
+//! falls silent, and after a failover, it still leads to the old primary. So a [`ManagedRedis`] sends each call on its
+//! current [`Link`], which is one redis-rs connection, and watches what happens:
 //!
 //! | what happens                       | the link                               | the call                  |
 //! | ---------------------------------- | -------------------------------------- | ------------------------- |
@@ -46,7 +46,7 @@ const SILENCE_LIMIT: Duration = Duration::from_millis(500);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The timeout of a single command. It is a last resort, because the middleware gives up on a store call earlier.
+/// The timeout of a single command. It is a last resort, because a layer's `store_timeout` is shorter by default.
 ///
 /// Pipelines get no timeout here. They may contain a `WAIT` of any length, so their senders set one.
 pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,8 +4,8 @@
 //! the end of another command arrives during that time, Valkey 9.1 does not process the command until more bytes arrive
 //! (valkey-io/valkey#4531). The last writes of a burst would therefore get no reply.
 //!
-//! So while a reply is late, the store sends those bytes itself, as a command that does nothing: a *nudge*. It repeats
-//! the nudge, because one that arrives during the `WAIT` has no effect.
+//! So while a reply is late, the [writer](super::writer) sends those bytes itself, as a command that does nothing: a
+//! *nudge*. It repeats the nudge, because one that arrives during the `WAIT` has no effect.
 
 use std::{pin::pin, time::Duration};
 

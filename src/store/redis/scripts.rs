@@ -1,7 +1,8 @@
 //! The Lua scripts that read and write records, each followed by the function that builds its command.
 //!
-//! A *record* is the Redis string in `KEYS[1]`, which holds the state of one idempotency key. A write has to test the
-//! record and change it in one atomic operation, which takes a script. The scripts find the fields by position:
+//! A *record* is the Redis string in `KEYS[1]`, which holds the state of one idempotency key. Each script is one atomic
+//! operation on it. [`record`] defines the format, where `unsettled` has the name `kept_for`. The scripts find the
+//! fields by position:
 //!
 //! ```text
 //! 1 STARTED <token> <fingerprint> <attempt> <unsettled>[\n<steps>]
@@ -214,8 +215,8 @@ return 1
 );
 
 pub(super) fn release(key: &str, token: Token) -> Cmd {
-    // If a server lacks a script, other writes are resent with its text. A release is never resent, so it always has
-    // it.
+    // If a server lacks a script, other writes are resent with its text. A release is never resent, so it always
+    // carries the text.
     let mut command = RELEASE.command(key, SentAs::Text, 0);
     command.arg(record::started_prefix(token)); // ARGV[1]
     command
@@ -398,7 +399,7 @@ pub(super) fn empty_command(extra_len: usize) -> Cmd {
 /// Sets the key's expiry to the value that it already has, so that a following `WAIT` has a write to wait for.
 ///
 /// Suppose that a write succeeds, its connection breaks, and it is resent on a new one. The script then has nothing to
-/// change. But `WAIT` covers only the writes of its own connection, so it would succeed before any replica has the
+/// change. But `WAIT` covers only the writes of its own connection, so it could succeed before any replica has the
 /// record.
 const CONFIRM: &str = r"
 local expires = redis.call('PEXPIRETIME', key)

@@ -17,7 +17,8 @@
 //! | release    | the script's full text                    | none                           |
 //!
 //! If the store waits for replicas, a `WAIT` follows the writes in the same pipeline, because it covers only the writes
-//! of its own connection. It also blocks that connection, so the writer then has one to itself.
+//! of its own connection. On a later connection, it could reach a new primary that never received them. `WAIT` also
+//! blocks its connection, so the writer then has one to itself.
 //!
 //! [`replies`] turns the server's replies into results.
 

@@ -180,8 +180,7 @@ impl Votes {
 
     /// Trusts each new, reachable sentinel, unless it would outvote one that vouches for another server.
     ///
-    /// Such a sentinel may have been down since before the others restarted, so its high epoch proves nothing. All
-    /// sentinels are judged first and changed afterwards, because the judgement borrows all votes.
+    /// A new sentinel may have been down since before the others restarted, so its high epoch proves nothing.
     fn trust_newcomers(&mut self) {
         let mut undisputed = Vec::new();
         for (index, vote) in &self.by_sentinel {
@@ -272,7 +271,6 @@ impl Votes {
         let counts = |vote: &&Vote| matches!(vote.standing, Standing::Trusted | Standing::Restarted);
         self.by_sentinel.values().filter(counts).max_by_key(|vote| {
             let names_current_primary = self.primary() == Some(&vote.report.address);
-            // Tuples compare from left to right, and `true` is greater than `false`.
             (vote.report.epoch, names_current_primary, vote.is_reachable)
         })
     }

@@ -4,13 +4,13 @@
 //! random *token* of its request, and a *completion* stores the response in it. A write after the claim applies only
 //! if the record still has that token, and reports the outcome as [`Fenced`].
 //!
-//! The [`Writer`] first tries a cheap `SET` where it can, and the type of the reply shows which command has run. Three
-//! things can follow from a reply, besides the result:
+//! The [`Writer`] first tries a cheap `SET` where it can, so a reply may come from `SET` or from a script. Three things
+//! can follow from a reply, besides the result:
 //!
 //! * If the `SET` was not enough, the result is an error with [`Retry::Resend`]. The write is then sent once more, as a
 //!   Lua script.
-//! * If too few replicas have confirmed a successful write, it fails, because a failover could lose it. Each parameter
-//!   `replicas` is the number that have confirmed it.
+//! * If too few replicas have confirmed a successful write, it fails, because a failover could lose it. A release is
+//!   exempt. Each parameter `replicas` is the number that have confirmed it.
 //! * The writer's cache learns of a new record, which it can later complete with `SET … IFEQ`, and of whether the
 //!   server supports that option.
 
