@@ -4,15 +4,15 @@
 //! unless the store renews it. Suppose that the store used the application's pool, and that slow handlers had taken all
 //! of its connections. The renewals would wait, the leases would expire, and a retry could run the same request again.
 //!
-//! So the stores have a small pool of their *own*, with the settings of the application's pool. All stores that were
-//! created from one application pool share one [`Connections`], and get a [`Session`] from it for their statements.
+//! So the stores have a small pool of their *own*, with the settings of the application's pool. All stores with the
+//! same application pool and connection limit share one [`Connections`], which gives them a [`Session`] for each use.
 //!
 //! # Where a connection comes from
 //!
 //! 1. A call waits for a permit, of which there is one for each own connection. One permit is reserved for renewals.
 //! 2. It takes an own connection that is idle, or opens a new one. One that has just been used for a write comes first,
 //!    because it needs no ping ([`kept`]).
-//! 3. If that takes too long, the call also tries to *borrow* a connection from the application's pool
+//! 3. If those steps take too long, the call also tries to *borrow* a connection from the application's pool
 //!    ([`application`]). It uses whichever connection arrives first.
 //!
 //! # When the own connections are replaced
@@ -20,7 +20,7 @@
 //! The own pool is called a [`Generation`], because it is replaced as a whole. To *retire* it means to close it, so
 //! that the next call creates a new one. That happens in three cases:
 //!
-//! * A connection breaks or does not respond.
+//! * A connection breaks, does not respond, or has reached a server that is no longer the primary.
 //! * The application's pool gets new connect options.
 //! * The stores *move*. A socket works only while the Tokio runtime that opened it is running. So once a second runtime
 //!   calls the stores, they do their work on a dedicated thread for good. [`Home`] tracks that.
@@ -210,8 +210,8 @@ impl<DB: Database> Connections<DB> {
 
     /// Returns whether the caller may hold on to a session for its next statements, instead of acquiring a new one.
     ///
-    /// It may not if the connection is the application's, or is outdated. It also may not if all permits are taken,
-    /// because other calls may then be waiting for one.
+    /// It may not if the connection is the application's, or is outdated. It also may not if all general permits are
+    /// taken, because other calls may then be waiting for one.
     pub(crate) fn may_keep(&self, session: &Session<DB>) -> bool {
         !session.is_borrowed() && session.is_current() && self.has_free_permit()
     }

@@ -147,7 +147,7 @@ pub(super) fn is_transient(error: &Error) -> bool {
 /// Decides whose fault it is that a *claim* has failed, which is the write that reserves an idempotency key for a
 /// request.
 ///
-/// A store error is either *rejected*, which tells the client not to retry, or *unavailable*, which invites a retry. A
+/// A store error that is *rejected* tells the client not to retry, and one that is *unavailable* invites a retry. A
 /// claim counts as rejected only if the database refuses the request's own key or scope (its tenant or user), for
 /// example as too long. `is_about_values` recognizes those errors. An operator can fix any other cause, such as a
 /// missing partition or a failing trigger, so a rejection for such a cause becomes unavailable.

@@ -1,9 +1,9 @@
 //! Decides whether the parameter of a statement may be written into the statement's text, to save a round trip.
 //!
-//! The transaction of `Attempt::commit` ends with two statements. The first, a [`ReceiptStatement`], inserts a row that
-//! proves the commit, and the second is the commit itself. Both fit into one message to the server, but such a message
-//! cannot have bound parameters. So the PostgreSQL and MySQL stores put the insert's only parameter into the text as a
-//! string literal, if that is safe and cheap. Otherwise they bind it as usual.
+//! The transaction of `Attempt::commit` ends with a [`ReceiptStatement`], which inserts a row that proves the commit.
+//! That insert and the commit itself fit into one message to the server, but such a message cannot have bound
+//! parameters. So the PostgreSQL and MySQL stores put the insert's only parameter into the text as a string literal, if
+//! that is safe and cheap. Otherwise they bind it as usual.
 
 use crate::store::ReceiptStatement;
 

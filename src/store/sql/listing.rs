@@ -55,7 +55,7 @@ mod column {
 pub(crate) trait Listing {
     type Row: Columns + Send;
 
-    /// Whether a record gets its mark when it is created, or only with the first renewal of its lease.
+    /// Whether a record gets its mark when it is created, or usually only with the first renewal of its lease.
     const MARKS: Marks = Marks::AtClaim;
 
     /// Reads the records after a position, ordered by scope and key.

@@ -1,8 +1,8 @@
 //! Names what a store's tables can lose when an operator copies, swaps or restores them.
 //!
-//! A copy such as `create table … as select` has all the rows, but no unique key. Nothing looks wrong, yet two requests
-//! with the same idempotency key could both run. So each store's `repair.rs` looks for such a [`Flaw`]. The store's
-//! `check` reports it, and its migration repairs it if it can, while the service keeps running.
+//! A copy such as `create table … as select` has all the rows, but no unique key. The store needs that key to let only
+//! one of two requests with the same idempotency key run. So each store's `repair.rs` looks for such a [`Flaw`]. The
+//! store's `check` reports it, and its migration repairs it if it can, while the service keeps running.
 //!
 //! A store has up to two tables. The *records table* has a row for each idempotency key. The optional *receipts table*
 //! has a row for each transaction that `Attempt::commit` has committed, so that a retry does not repeat it.

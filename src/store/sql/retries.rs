@@ -1,4 +1,6 @@
-//! Tells from an error of PostgreSQL or MySQL whether a store should try again, and limits how often it does.
+//! Tells from an error of PostgreSQL or MySQL whether a store should try again, and sets limits for that.
+//!
+//! This file only classifies errors. The stores' retry loops and `connections` act on the result:
 //!
 //! | function | example | what the store does about it |
 //! | --- | --- | --- |

@@ -4,13 +4,14 @@
 //! keeps its connections to the old primary, because pings and reads still work there. Each write on them fails.
 //! Closing the idle connections is not enough, because a busy pool has none.
 //!
-//! So while [`Switchover::is_recent`] is true, the PostgreSQL and MySQL stores test each of the application's
-//! connections before they write on it, and close it if it is read-only. That test period starts in one of two ways:
+//! So while [`Switchover::is_recent`] is true, the application's connections are tested before use, and closed if they
+//! are read-only. `server/table.rs` and `postgres/app_session.rs` run those tests. This file only tracks the test
+//! period, which starts in one of two ways:
 //!
-//! * A connection that is meant for writes turns out to be read-only. The store calls [`Switchover::start_test_period`].
+//! * A connection that is meant for writes seems to be read-only. The store calls [`Switchover::start_test_period`].
 //! * A connection that only lists records turns out to be read-only. That proves nothing, because the store may have
-//!   been pointed at a replica on purpose. So it calls [`Switchover::suspect`]. If it later has to write after all, it
-//!   calls [`Switchover::confirm`].
+//!   been pointed at a replica on purpose. So it calls [`Switchover::suspect`]. If it later has to change a stored
+//!   response, it calls [`Switchover::confirm`].
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},

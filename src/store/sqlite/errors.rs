@@ -49,8 +49,8 @@ impl Table {
             Some(ERROR) if message_starts_with(&error, "no such table") => {
                 StoreError::unavailable(explain_missing_table("SqliteStore", &self.quoted_name(), Some(error)))
             }
-            // The store's own SQL is valid, so any other general error comes from a trigger that someone has added. It
-            // may fail for only one call of a batch.
+            // Any other general error probably comes from a trigger that someone has added, which may fail for only one
+            // call of a batch.
             Some(ERROR) => StoreError::unavailable(error).with_retry(Retry::SplitBatch),
             Some(TOOBIG | CONSTRAINT | MISMATCH) => StoreError::rejected(error).with_retry(Retry::SplitBatch),
             // A path is not printable if it looks like a URL, which may contain a password.

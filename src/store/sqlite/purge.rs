@@ -1,6 +1,6 @@
 //! Deletes the rows of expired idempotency keys (*records*), and returns the space that they took to the file system.
 //!
-//! SQLite has one writer at a time, so every request waits while a purge writes. [`Table::purge`] therefore works in
+//! SQLite has one writer at a time, so all other writes wait while a purge writes. [`Table::purge`] therefore works in
 //! short transactions, and gives up the store's only write connection after each. It first repeats [`PURGE`], and then
 //! [`SHRINK`].
 //!
@@ -52,8 +52,8 @@ impl Table {
     }
 }
 
-/// Deletes up to `$1` expired records, but not many more than 4 MiB of responses, because deleting those takes time
-/// too.
+/// Deletes up to `$1` expired records. It stops after the record with which their responses reach 4 MiB, so that the
+/// write lock is not held for long.
 ///
 /// From the inside out:
 ///

@@ -1,7 +1,7 @@
 //! The state of one SQLite store: its table, its statements and its connections.
 //!
 //! `SqliteStore` is a handle to a [`Table`]. The other modules of the store add the methods for their subjects to this
-//! type, so that each statement stands beside the code that sends it. This file has only the fields, names and paths.
+//! type, so that each statement stands beside the code that sends it.
 //!
 //! The *records table* has a row for each idempotency key. The optional *receipts table* has a row for each transaction
 //! that `Attempt::commit` has committed.

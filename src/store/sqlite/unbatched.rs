@@ -15,9 +15,9 @@
 //! Each write takes effect only if the record still has the caller's token. Its SQL then returns a row, which becomes
 //! `Fenced::Applied`. No row becomes `Fenced::Lost`.
 //!
-//! Each template stands above its method, which replaces the placeholders that only it has. Then
-//! [`Table::fenced_query`] replaces [`{owned}`](OWNED), and binds the scope, key and token as `$1` to `$3`. Finally,
-//! [`fill`] replaces `{table}`, `{now}`, and `{in X}`, which is the time `X` milliseconds from now.
+//! Each template stands above its method. [`fill`] replaces `{table}`, `{now}`, and `{in X}`, which is the time `X`
+//! milliseconds from now. All templates but [`REPLACE_TOKEN`] go through [`Table::fenced_query`], which also replaces
+//! [`{owned}`](OWNED) and `{receipts}`, and binds the scope, key and token as `$1` to `$3`.
 
 use std::{sync::Arc, time::Duration};
 

@@ -10,8 +10,8 @@
 //! | PostgreSQL | repeats the login until its timeout | `acquire_when_idle` watches for an idle connection meanwhile |
 //! | MySQL, or a proxy such as PgBouncer | fails at once | `acquire_despite_refusals` waits and tries again |
 //!
-//! [`Connections::acquire_from_application`] runs both remedies concurrently. They also consult the *generation*, which
-//! is the store's own pool, and can tell whether either pool has an open connection.
+//! [`Connections::acquire_from_application`] runs both remedies concurrently. The second one waits only while the
+//! application's pool or the store's own pool (its *generation*) has an open connection.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ use tokio::time::{Instant, error::Elapsed, sleep, timeout};
 use super::{Connections, FALLBACK_DELAY, generation::PING_TIMEOUT, race};
 use crate::{store::sql::retries::is_connection_limit, task::to_end};
 
-/// How long a call waits for an open connection at the server's limit. By default, a whole store call times out after 5
-/// s (`store_timeout`). This is shorter, so that the log shows the server's error instead of that timeout.
+/// How long a call waits for an open connection at the server's limit. By default, a whole store call times out after
+/// 5 s (`store_timeout`). This is shorter, so that the log shows the server's error instead of that timeout.
 const LIMIT_WAIT: Duration = Duration::from_secs(2);
 
 /// How often a call at the server's limit looks for an idle connection. A pool cannot wait for one without logging in.

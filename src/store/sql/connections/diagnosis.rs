@@ -63,8 +63,8 @@ impl<DB: Database> Connections<DB> {
     /// Tries a login in the background, and logs why it fails.
     ///
     /// This does nothing if a call has got a connection since the stores' own pool (the *generation*) was last
-    /// replaced. A broken connection replaces that pool, so logins work in that case, and the pools are probably just
-    /// busy.
+    /// replaced. A broken connection would have replaced that pool, so the server is probably up, and the pools are
+    /// just busy.
     pub(super) fn spawn_test_login(&self) {
         let mut last_login = self.diagnosis.last_login.lock().unwrap_or_else(PoisonError::into_inner);
         if self.current_or_new_generation().has_connected() {

@@ -1,14 +1,14 @@
 //! Says where a page begins when a SQL store lists its rows by scope (the tenant or user) and idempotency key.
 //!
 //! A page ends with a [`Cursor`], an opaque text that names its last row. For the scope `alice` and the key `k1`, that
-//! is `5:alicek1`. [`Position::after`] turns the cursor into the parameters of the next page's statement:
+//! is `5:alicek1`. [`Position::after`] turns the cursor into the bounds of the next page. Each store has its own SQL
+//! for them, which amounts to this condition:
 //!
 //! ```text
 //! where (scope, idempotency_key) > (position.scope, position.key) and scope <= position.last_scope
 //! ```
 //!
-//! The same statement lists one scope or all of them, depending on `last_scope`. All scopes here are in the escaped
-//! form that [`stored_scope`] returns.
+//! All scopes here are in the escaped form that [`stored_scope`] returns.
 
 use super::scope::{MAX_SCOPE_BYTES, stored_scope};
 use crate::store::{Cursor, Filter, StoreError};

@@ -50,7 +50,7 @@ pub(super) struct Shared<DB: Database> {
     /// The value that proves that this run owns the row `id`, as it was when the transaction was prepared.
     pub(super) token: Token,
     /// Set before the layer tries to take the transaction. If a guard holds the slot then, that guard's drop sees this
-    /// flag and rolls back. Each side writes first and then reads what the other writes, hence `SeqCst`.
+    /// flag and rolls back.
     has_run_ended: AtomicBool,
     /// Set if the server or the driver has ended the transaction. The run then cannot begin another, and commits
     /// nothing.
