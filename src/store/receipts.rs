@@ -7,8 +7,8 @@
 //!
 //! That statement fails unless the request still owns the record of its idempotency key, which it proves with a unique
 //! *fencing token*. This matters if the reply to a commit is lost. A missing receipt then proves nothing, because the
-//! commit may still be on its way. So the request first replaces its own token, which stops any late commit, and only
-//! then looks for the receipt. [`take_over_own_record`] is the default way to replace the token.
+//! commit may still be on its way. So `run/record/receipts.rs` replaces the request's token, which stops any late
+//! commit, and reads the receipts again. [`take_over_own_record`] is the default way to replace the token.
 
 use std::{fmt, time::Duration};
 

@@ -8,7 +8,7 @@
 //! * The store reports its [`Marks`] in each [`Page`](super::Page), so the scan learns which parts are worth asking
 //!   for.
 //!
-//! Both rely on `purge_at`, the indexed column that tells a SQL store when to delete a row. The store *marks* an
+//! Marks rely on `purge_at`, the indexed column that tells a SQL store when to delete a row. The store *marks* an
 //! unfinished record by setting that column to a time in [`MARKED`](super::lifetime::MARKED), over 60 years ahead. A
 //! range query on the index then finds the marked records without reading any others.
 

@@ -3,7 +3,7 @@
 //! The layer lets a handler finish even if its client disconnects, so that a payment is not cut off halfway. A server's
 //! own graceful shutdown waits only for connections, and would exit during such a *run* (one execution of a handler).
 //! That has the effect of a crash, after which the request's retries may be rejected. So the layer counts its active
-//! runs, and these methods wait for that count to reach zero.
+//! runs, and these methods wait for that count to reach zero. `serve_until` divides its time limit like this:
 //!
 //! ```text
 //! signal                        3/5 of the limit                           limit
@@ -130,7 +130,7 @@ impl<S: Store> IdempotencyLayer<S> {
         let has_closed_connections = matches!(server.as_mut().output_mut(), Some(Ok(())));
         if !has_closed_connections {
             // An open connection could otherwise start a handler just before the process exits, which would interrupt
-            // it.
+            // it, and could block its key.
             active_runs.close();
         }
 

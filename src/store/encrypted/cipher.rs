@@ -202,8 +202,8 @@ impl fmt::Debug for EncryptionKeys {
 pub(super) struct RecordCipher {
     pub(super) keys: Arc<EncryptionKeys>,
     pub(super) id: RecordId,
-    /// For a response, the unique value of the request that has stored it. An old response therefore cannot be put back
-    /// after its idempotency key was used again.
+    /// For a response, the token that its record has. The response therefore cannot be decrypted if it is copied into a
+    /// later record for the same idempotency key, which has another token.
     pub(super) token: Token,
 }
 

@@ -36,7 +36,7 @@ pub(super) struct Entry {
     pub(super) token: Token,
     /// A hash of the request, by which the caller detects a key that is reused for a different request.
     pub(super) fingerprint: Fingerprint,
-    /// How many requests have owned the record, starting at 1.
+    /// How many claims have acquired the record, starting at 1.
     pub(super) attempt: u32,
     pub(super) created_at: Moment,
     pub(super) lease_until: Moment,

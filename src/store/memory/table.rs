@@ -59,7 +59,7 @@ impl Table {
         self.find(id).filter(|entry| !entry.is_expired(now) && entry.token == token)
     }
 
-    /// Finds a record that has a response, has not expired, and was completed with this token.
+    /// Finds a record that has a response, has not expired, and has this token.
     pub(super) fn find_completed(&mut self, id: &RecordId, token: Token, now: Moment) -> Option<&mut Entry> {
         self.find_owned(id, token, now).filter(|entry| entry.is_completed())
     }

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! Each line of the body is a step's name as a JSON string. A finished step continues with its position in the order of
-//! finishing, and with its result as JSON if that was stored. A leading space marks a step in a loop.
+//! finishing, and with its result as JSON if that was stored. A leading space marks a step that a retry may omit.
 //!
 //! `steps-within` and `steps-notes` have one comma-separated entry for each line, **matched by position**. The first
 //! names the step that encloses this one, or has `-`. The second has the step's flags as letters, and its start time.

@@ -16,7 +16,7 @@ pub(crate) enum Flag {
     /// commit with a row called a receipt. The flag is also set together with `Unsent`.
     Receipt = b'r',
     /// The step has only read or chosen a value, such as a price. It has had no side effect, even though it has
-    /// finished.
+    /// finished. Such a step is stored as a finished item, because a later attempt may omit it.
     Decision = b'd',
     /// The step did not finish, and the handler continued without it, as with an optional email that has failed.
     Tolerated = b'x',
@@ -42,7 +42,8 @@ pub(crate) enum Flag {
     /// be repeated, and the operator who has retracted the step may be wrong.
     KeepsTime = b'e',
     /// Only in records of releases up to 0.2.0: the step was started by an inner idempotency layer, while an outer one
-    /// owned the record. Whichever layer continues such a record keeps it until the request is finished.
+    /// owned the record. A retry that takes such a record over keeps it, and the name of its recovery function, until
+    /// the request is finished.
     Stacked = b'k',
     /// The background function that finishes interrupted requests was not allowed to repeat the step, or could not read
     /// the result that an operator had entered.

@@ -2,7 +2,7 @@
 //!
 //! A request starts with a *claim*: a write that creates the record of its idempotency key, or returns the record if it
 //! exists. Suppose that a client sends the same request 500 times at once. Writes are sent in batches, and a batch has
-//! only one write per record, so these claims would need 500 batches, and the last ones would time out.
+//! only one write per record, so these claims would need 500 batches, and the last ones could time out.
 //!
 //! Most of them would only read the same record. So once a batch has found that record, the claims that were already
 //! waiting get a copy of it, and are never sent.

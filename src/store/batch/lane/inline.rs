@@ -1,4 +1,4 @@
-//! Sends a write from its caller's own task while the store is idle.
+//! Sends a write from its caller's own task if no other write is in its queue.
 //!
 //! A write (a [`Call`]) normally waits in a queue, the [`Lane`], from which a separate task sends batches to the
 //! database. With little traffic there is nothing to batch, and waking that task only adds latency. So an idle lane

@@ -4,7 +4,8 @@
 //! the table would therefore skip records. So a listing reads in the order of the records' hashes, which never change.
 //!
 //! Sorting the hashes again for each chunk would be slow, so `Shard::listing_order` caches them. Concurrent listings
-//! share that cache. It may be dropped at any time, and may name records that are gone, which are skipped.
+//! share that cache, which is never older than the start of any of them. It may be dropped at any time, and may name
+//! records that are gone, which are skipped.
 
 use super::Shard;
 use crate::store::{
