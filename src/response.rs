@@ -63,8 +63,7 @@ impl StoredResponse {
 
     /// Encodes content that a store wrapper has transformed, such as an encrypted response. The status stays readable.
     ///
-    /// The layer never replays a sealed response. The wrapper has to decode it first, and without the wrapper the
-    /// record counts as unreadable.
+    /// The wrapper has to decode a sealed response before the layer gets it. Otherwise the record counts as unreadable.
     ///
     /// # Panics
     ///
@@ -81,8 +80,7 @@ impl StoredResponse {
         encoder.finish(None, |_| true)
     }
 
-    /// Reads the bytes of [`as_encoded`](Self::as_encoded), and checks the version, the lengths, the checksum and every
-    /// header.
+    /// Reads and validates the bytes that [`as_encoded`](Self::as_encoded) has returned.
     ///
     /// # Errors
     ///
@@ -99,7 +97,7 @@ impl StoredResponse {
         Self { encoded }
     }
 
-    /// Returns the bytes that a store has to save.
+    /// Returns the bytes that a store has to save. [`from_encoded`](Self::from_encoded) reads them back.
     #[must_use]
     pub fn as_encoded(&self) -> &Bytes {
         &self.encoded
@@ -123,8 +121,7 @@ impl StoredResponse {
         encoding::kind(&self.encoded) == Kind::Sealed
     }
 
-    /// Returns the content that was passed to [`sealed`](Self::sealed), without copying it. Returns `None` if this is
-    /// not sealed.
+    /// Returns the content that was passed to [`sealed`](Self::sealed), or `None` if the response is not sealed.
     #[must_use]
     pub fn sealed_content(&self) -> Option<Bytes> {
         self.is_sealed().then(|| self.body())

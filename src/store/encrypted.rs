@@ -40,46 +40,31 @@ use cipher::RecordCipher;
 ///
 /// Use it if your responses contain tokens or personal data, or if your requests contain passwords. A layer or a `Once`
 /// on this store also *keys* its fingerprints: it stores an HMAC of each request or input instead of a hash, so that
-/// nobody who reads the store can test a guessed password. A wrapper of your own around this store has to forward
-/// [`fingerprint_keys`](Store::fingerprint_keys).
+/// nobody who reads the store can test a guessed password.
 ///
-/// Each response is encrypted with XChaCha20-Poly1305 and a random 192-bit nonce. There is no counter to maintain, so
-/// any number of instances can share an encryption key. The ciphertext is bound to its scope, idempotency key and
-/// claim. Even with write access to the database, an attacker cannot modify a response, or move it to another key,
-/// another tenant or an earlier time.
-///
-/// If a response cannot be decrypted, it is not replayed and its request does not run again. The client gets a 500 with
-/// the problem type `record-damaged` until the right encryption key is available. You can still settle or release an
-/// interrupted record without that key. But if its fingerprint is keyed, retries get that 500 even after you settle it.
-///
-/// Encryption adds 65 bytes to each stored response, and runs in the request's task.
+/// Each response is encrypted with XChaCha20-Poly1305 and a random nonce, which adds 65 bytes. The ciphertext is bound
+/// to its scope, idempotency key and claim, so even an attacker with write access to the database cannot modify a
+/// response or move it to another record. The guide shows
+/// [how to rotate the encryption keys](crate::guide::stores#rotate-the-encryption-key).
 ///
 /// # What it does not hide
 ///
-/// These values are not encrypted: the scope, the idempotency key, the status, the attempt number, the timestamps, the
-/// response's length and the number of steps. A request's body is never stored, with or without this wrapper. But if
-/// a webhook's ID lacks a part, its idempotency key is a hash of its body, so a reader can confirm a guess of that whole
-/// body. That key cannot depend on an encryption key, because the event would run again after a rotation.
+/// The scope, the idempotency key, the status, the attempt number, the timestamps, the response's length and the number
+/// of steps are not encrypted.
 ///
-/// With write access to the database, an attacker can still delete records and forge claims. The ciphertext is not
-/// bound to the fingerprint, so that attacker can also replace a fingerprint with that of their own request. On a route
-/// without authentication, they then get the decrypted response as a replay.
-///
-/// # Keys and rotation
-///
-/// An encryption key is 32 random bytes, from a key management service or one of your deployment's secrets. Never
-/// derive it from a password. The guide shows [how to rotate keys](crate::guide::stores#rotate-the-encryption-key).
+/// An attacker with write access can still delete records, forge claims, and replace a record's fingerprint with that
+/// of their own request. On a route without authentication, they then get the decrypted response as a replay.
 ///
 /// # Enable encryption in a running service
 ///
 /// An instance without the wrapper cannot read encrypted responses, so this takes three deployments:
 ///
 /// 1. Add the wrapper to all instances, with [`write_plain`](Self::write_plain).
-/// 2. Replace `write_plain` with [`accept_plain`](Self::accept_plain). Like a rotation, this changes the step keys of
-///    new records, so a retry that finds no record can charge again. First read
+/// 2. Replace `write_plain` with [`accept_plain`](Self::accept_plain). This changes the step keys of new records, so a
+///    retry that finds no record can charge again. First read
 ///    [how to prevent that](crate::guide::reconciling#before-you-copy-production-or-rotate-its-key).
-/// 3. Remove `accept_plain` once every plain record has expired. So finish the older partially completed work, and then
-///    wait for your longest retention, which is at least seven days after a recovery.
+/// 3. Remove `accept_plain` once every unencrypted record has expired. Finish the older partially completed work, and
+///    then wait for your longest retention, and at least seven days.
 ///
 /// # Example
 ///
@@ -98,7 +83,8 @@ use cipher::RecordCipher;
 /// # Errors
 ///
 /// A call fails if the inner store fails. A record [counts as damaged](StoreError::is_damaged) if its response was
-/// modified, is not encrypted, or was encrypted with an unknown key.
+/// modified, is not encrypted, or was encrypted with an unknown key. Its retries then get 500 `record-damaged`, and the
+/// request does not run again.
 ///
 /// # Cancel safety
 ///
@@ -147,8 +133,8 @@ impl<S> EncryptedStore<S> {
     ///
     /// This is the first stage of enabling encryption, because instances without the wrapper can still read everything.
     ///
-    /// To disable encryption, first deploy [`accept_plain`](Self::accept_plain). Then deploy this option, and remove
-    /// the wrapper once every encrypted record has expired.
+    /// To disable encryption, first deploy [`accept_plain`](Self::accept_plain), and then `write_plain`. Remove the
+    /// wrapper once every encrypted record has expired.
     #[must_use]
     pub fn write_plain(mut self) -> Self {
         self.write_plain = true;

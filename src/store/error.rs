@@ -13,9 +13,8 @@ use std::{error::Error as StdError, fmt, sync::Arc};
 
 /// The error of a failed store call.
 ///
-/// The error is of one of four kinds, which tells the caller how to react: [`unavailable`](Self::unavailable),
-/// [`full`](Self::full), [`rejected`](Self::rejected) or [`damaged`](Self::damaged). The underlying cause is available
-/// through [`source`](StdError::source).
+/// Its kind tells the caller how to react, and is [`unavailable`](Self::unavailable), [`full`](Self::full),
+/// [`rejected`](Self::rejected) or [`damaged`](Self::damaged). [`source`](StdError::source) returns the cause.
 ///
 /// ```
 /// use std::io;

@@ -61,22 +61,13 @@ const DEFAULT_MAX_BYTES: usize = 1 << 30;
 /// # Bounds
 ///
 /// If a new record would exceed [`max_records`](Self::max_records) or [`max_bytes`](Self::max_bytes), the store first
-/// removes expired records. If there is still no space, the claim fails with [`StoreError::full`]. That way, no request
-/// runs unprotected and no response is evicted early. Retries and takeovers need no additional space.
-///
-/// Once a claim has been accepted, its response is always stored. The total size can therefore exceed `max_bytes` by
-/// the responses of the claims that were in flight at the same time.
-///
-/// Use [`scope_share`](Self::scope_share) to limit each tenant, and [`when_full`](Self::when_full) to allow eviction.
+/// removes expired records. If there is still no space, the claim fails with [`StoreError::full`], unless
+/// [`when_full`](Self::when_full) allows eviction. Retries need no additional space.
 ///
 /// # Memory and time
 ///
-/// A record takes at most 256 bytes in addition to its scope, key and response. An empty store takes about 20 KiB.
-/// There is no background task. Instead, each claim removes a few expired records, and [`purge`](Store::purge) removes
-/// the rest. A store that gets no new claims therefore keeps its memory until you purge it.
-///
-/// The store's clock is monotonic, has nanosecond precision, and follows Tokio's paused clock in tests. The store needs
-/// no runtime.
+/// The store needs no runtime, and its clock follows Tokio's paused clock in tests. There is no background task.
+/// Instead, each claim removes a few expired records, and [`purge`](Store::purge) removes the rest.
 ///
 /// # Cancel safety
 ///
@@ -137,6 +128,9 @@ impl MemoryStore {
 
     /// Limits the total size of all records, as [`bytes`](Self::bytes) counts it. Default: 1 GiB.
     ///
+    /// The response of an accepted claim is always stored, so the store can exceed this limit by the responses of the
+    /// requests that were in flight.
+    ///
     /// # Panics
     ///
     /// Panics if the limit is not above [`RECORD_OVERHEAD`](Self::RECORD_OVERHEAD), because no record would fit.
@@ -163,11 +157,10 @@ impl MemoryStore {
     /// limit.
     ///
     /// The fraction, such as `0.05`, applies to both [`max_records`](Self::max_records) and
-    /// [`max_bytes`](Self::max_bytes). Each scope can always hold at least one record. Once a scope has used its share,
-    /// its new keys fail with [`StoreError::full`], and nothing is evicted for them. Like `max_bytes`, a share can be
-    /// exceeded by the responses of claims that were in flight at the same time.
+    /// [`max_bytes`](Self::max_bytes), but each scope can hold at least one record. Once a scope has used its share,
+    /// its new keys fail with [`StoreError::full`], and nothing is evicted for them.
     ///
-    /// With this option, all writes briefly take one shared lock, and the store keeps a counter for each scope.
+    /// With this option, all writes briefly take one shared lock.
     ///
     /// # Panics
     ///

@@ -53,8 +53,8 @@ const FINGERPRINT_DOMAIN: &[u8] = b"tower-idempotency fingerprint";
 
 /// The keys of an [`EncryptedStore`](crate::EncryptedStore): one key for encrypting, and any number for decrypting.
 ///
-/// Each key has a number, which is stored with the data that the key encrypted. `Debug` prints only these numbers,
-/// never a key. A key's memory is overwritten when it is dropped, but its subkey for fingerprints is not.
+/// A key is 32 random bytes. Never derive it from a password. Each key has a number, which is stored with the data that
+/// the key encrypted. `Debug` prints only these numbers.
 ///
 /// To read the keys from a secret or an environment variable, parse a list such as `2:HEX,1:HEX`. Its first key
 /// encrypts, and all of its keys decrypt. `echo 1:$(openssl rand -hex 32)` prints a list with one new key.
