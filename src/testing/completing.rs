@@ -1,8 +1,7 @@
 //! Conformance cases for completing and releasing [records](../../ARCHITECTURE.md#glossary), and for cancel safety.
 //!
 //! A run ends by storing its response (`complete`) or by freeing its key (`release`), and the layer may drop any call
-//! on the way. Each public function is a case that [`store_tests!`](crate::store_tests) runs. A name in quotes, such as
-//! "Cancel safe", is a clause of the [`Store`] contract.
+//! on the way. Each public function is a case that [`store_tests!`](crate::store_tests) runs.
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
@@ -31,7 +30,7 @@ use crate::{
 /// call finishes before it is dropped.
 const POLL_LIMIT: usize = 40;
 
-/// `complete`: stores every byte of the response, whatever it contains, up to at least 1 MiB.
+/// A response can contain any bytes, and be 1 MiB long.
 pub async fn a_stored_response_is_byte_identical(store: &dyn Store) {
     for response in awkward_responses() {
         let holder = Holder::completed(store, &response, RETENTION).await;
@@ -71,7 +70,7 @@ fn awkward_responses() -> [StoredResponse; 5] {
     ]
 }
 
-/// `claim`: a completed record is returned with its response, and does not change.
+/// `claim` returns the stored response.
 pub async fn a_completed_record_is_reported_to_a_claim(store: &dyn Store) {
     let holder = Holder::completed(store, &response("done"), RETENTION).await;
 
@@ -81,7 +80,7 @@ pub async fn a_completed_record_is_reported_to_a_claim(store: &dyn Store) {
     assert_eq!(holder.read_record().await, reported);
 }
 
-/// `complete`: if the record is already completed with this token, nothing changes and the result is `Applied` too.
+/// `complete` is safe to repeat.
 pub async fn a_repeated_completion_is_applied_and_changes_nothing(store: &dyn Store) {
     let holder = Holder::completed(store, &response("first"), RETENTION).await;
     let before = holder.read_record().await;
@@ -92,7 +91,7 @@ pub async fn a_repeated_completion_is_applied_and_changes_nothing(store: &dyn St
     }
 }
 
-/// `complete`: succeeds for an abandoned record, although its lease has ended.
+/// `complete` accepts an abandoned record.
 pub async fn the_holder_of_an_abandoned_record_may_complete_it(store: &dyn Store) {
     let holder = Holder::abandoned(store).await;
 
@@ -100,7 +99,7 @@ pub async fn the_holder_of_an_abandoned_record_may_complete_it(store: &dyn Store
     assert_eq!(holder.read_record().await.state, State::Completed(response("late")));
 }
 
-/// `complete`, after a takeover: the response is that of the new owner, and the attempt number stays.
+/// `complete` keeps the attempt number of a takeover.
 pub async fn a_taken_over_record_is_completed_by_its_new_owner(store: &dyn Store) {
     let old = Holder::abandoned(store).await;
     let new = old.successor(LONG_LEASE);
@@ -113,7 +112,7 @@ pub async fn a_taken_over_record_is_completed_by_its_new_owner(store: &dyn Store
     assert_eq!(record.state, State::Completed(response("second attempt")));
 }
 
-/// `complete`: does not create an absent record.
+/// `complete` never creates a record.
 pub async fn completing_an_absent_record_is_lost(store: &dyn Store) {
     let holder = Holder::new(store, LONG_LEASE);
 
@@ -121,7 +120,7 @@ pub async fn completing_an_absent_record_is_lost(store: &dyn Store) {
     assert_eq!(holder.lookup().await, None);
 }
 
-/// "Atomic": if completions and releases with one token race, either the response is stored or the key is released.
+/// If `complete` races `release`, only one wins.
 pub async fn a_completion_and_a_release_never_both_apply(store: &dyn Store) {
     const CALLS_PER_THREAD: usize = 2;
 
@@ -155,7 +154,7 @@ pub async fn a_completion_and_a_release_never_both_apply(store: &dyn Store) {
     }
 }
 
-/// `release`: removes the record, so the next claim creates it anew.
+/// `release` removes the record.
 pub async fn a_released_key_is_claimed_as_new(store: &dyn Store) {
     let holder = Holder::claim_new(store, LONG_LEASE).await;
 
@@ -164,7 +163,7 @@ pub async fn a_released_key_is_claimed_as_new(store: &dyn Store) {
     assert_acquired_as_attempt(holder.rival(LONG_LEASE).claim().await, 1);
 }
 
-/// `release`: an abandoned record can be released too, whatever its attempt number.
+/// `release` accepts an abandoned record.
 pub async fn the_holder_of_an_abandoned_record_may_release_it(store: &dyn Store) {
     let old = Holder::abandoned(store).await;
     let new = old.successor(SHORT_LEASE);
@@ -175,7 +174,7 @@ pub async fn the_holder_of_an_abandoned_record_may_release_it(store: &dyn Store)
     assert_acquired_as_attempt(new.rival(LONG_LEASE).claim().await, 1);
 }
 
-/// `release`: a completed record is never released.
+/// `release` never removes a response.
 pub async fn a_completed_record_cannot_be_released(store: &dyn Store) {
     let holder = Holder::completed(store, &response("kept"), RETENTION).await;
     let before = holder.read_record().await;
@@ -184,7 +183,7 @@ pub async fn a_completed_record_cannot_be_released(store: &dyn Store) {
     assert_eq!(holder.read_record().await, before);
 }
 
-/// `release`: returns `Lost` for an absent record, and for one that was already released.
+/// `release` returns `Lost` for an absent record.
 pub async fn releasing_an_absent_record_is_lost(store: &dyn Store) {
     let never_claimed = Holder::new(store, LONG_LEASE);
     assert_eq!(never_claimed.release().await, Fenced::Lost);
@@ -194,7 +193,7 @@ pub async fn releasing_an_absent_record_is_lost(store: &dyn Store) {
     assert_eq!(holder.release().await, Fenced::Lost);
 }
 
-/// "Fenced": a released token cannot change the record of the next claim.
+/// `release` invalidates the token.
 pub async fn a_released_token_cannot_touch_the_next_record(store: &dyn Store) {
     let old = Holder::claim_new(store, LONG_LEASE).await;
     assert_eq!(old.release().await, Fenced::Applied);
@@ -206,7 +205,7 @@ pub async fn a_released_token_cannot_touch_the_next_record(store: &dyn Store) {
     assert_eq!(new.read_record().await.token, new.token());
 }
 
-/// "Cancel safe": a dropped claim blocks its key for its lease at most, and the store stays usable.
+/// `claim` is cancel safe.
 pub async fn a_dropped_claim_blocks_its_key_for_its_lease_at_most(store: &dyn Store) {
     let lease = Lease { term: Duration::from_millis(100), ..LONG_LEASE };
     for polls in 0..POLL_LIMIT {
@@ -229,7 +228,7 @@ pub async fn a_dropped_claim_blocks_its_key_for_its_lease_at_most(store: &dyn St
     }
 }
 
-/// "Cancel safe": a dropped completion has taken full effect or none, and can be repeated.
+/// `complete` is cancel safe.
 pub async fn a_dropped_completion_can_be_repeated(store: &dyn Store) {
     let large = response("x".repeat(100_000));
     let completed = State::Completed(large.clone());
@@ -253,7 +252,7 @@ pub async fn a_dropped_completion_can_be_repeated(store: &dyn Store) {
     }
 }
 
-/// "Cancel safe": the store stays usable after renewals, releases, lookups and purges are dropped.
+/// `renew`, `release`, `lookup` and `purge` are cancel safe.
 pub async fn a_store_stays_usable_when_its_calls_are_dropped(store: &dyn Store) {
     for polls in 0..POLL_LIMIT {
         let kept = Holder::claim_new(store, LONG_LEASE).await;

@@ -25,10 +25,8 @@ use crate::{
 
 /// A store wrapper that injects errors, hangs and latency into the calls that you choose.
 ///
-/// You can schedule faults for each [`Operation`] while the store is in use. [`fail_next`](Self::fail_next) affects a
-/// single call, and [`fail_all`](Self::fail_all) affects every call until you call [`heal`](Self::heal). To keep a
-/// handle for that, give your layer an `Arc<Faulty<S>>`, which is a store too. An injected error looks like an outage:
-/// [`StoreError::is_unavailable`] returns true.
+/// Give your layer an `Arc<Faulty<S>>`, and keep a clone with which you schedule faults while the store is in use. An
+/// injected error [looks like an outage](StoreError::is_unavailable).
 ///
 /// ```
 /// # use tower_idempotency::{Fingerprint, IdempotencyKey, MemoryStore, Scope, Store};
@@ -50,10 +48,8 @@ use crate::{
 ///
 /// # Transactions
 ///
-/// The wrapper implements [`TransactionalStore`] and [`Inspect`] if the wrapped store does. In transactional mode, the
-/// commit also completes the record, so faults for [`Operation::Complete`] apply to the commit. With
-/// [`Fault::BeforeEffect`], the handler's writes are rolled back. With [`Fault::AfterEffect`], the writes are
-/// committed, but the reply is lost.
+/// In transactional mode, faults for [`Operation::Complete`] apply to the commit. With [`Fault::BeforeEffect`], the
+/// handler's writes are rolled back. With [`Fault::AfterEffect`], the writes are committed, but the reply is lost.
 ///
 /// ```
 /// # #[cfg(feature = "sqlite")]

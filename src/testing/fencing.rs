@@ -22,8 +22,7 @@ use super::{
 };
 use crate::store::{Claimed, Fenced, Lease, State};
 
-/// After a takeover, the new owner can read the receipts but cannot repeat them. The old owner can neither read nor add
-/// receipts.
+/// After a takeover, only the new owner can use the receipts.
 pub async fn a_takeover_keeps_the_receipts_and_fences_the_old_token(application: &dyn Application) {
     let old = start_run(application, LONG_LEASE).await;
     let receipt = old.add_receipt(application).await;
@@ -35,7 +34,7 @@ pub async fn a_takeover_keeps_the_receipts_and_fences_the_old_token(application:
     assert_handed_over(application, &old, &new, &receipt).await;
 }
 
-/// No receipt of the old owner commits after a takeover. Otherwise both runs would commit the same work.
+/// A takeover fences the old owner's open transaction.
 pub async fn no_receipt_commits_after_a_takeover(application: &dyn Application) {
     for pause in Pause::ALL {
         let old = start_run(application, SHORT_LEASE).await;
@@ -65,8 +64,7 @@ async fn claim_until_owner(holder: &Holder<'_>) {
     }
 }
 
-/// No receipt commits after its record is released. Otherwise the application's writes would commit, and the released
-/// key could run again.
+/// A release fences the owner's open transaction.
 pub async fn no_receipt_commits_after_a_release(application: &dyn Application) {
     for pause in Pause::ALL {
         let old = start_run(application, LONG_LEASE).await;
@@ -87,7 +85,7 @@ pub async fn no_receipt_commits_after_a_release(application: &dyn Application) {
     }
 }
 
-/// `replace_token` works in flight and after the lease has ended, and sets the lease of its claim.
+/// `replace_token` also sets the lease of its claim.
 pub async fn a_new_token_keeps_the_steps_and_receipts_and_fences_the_old_one(application: &dyn Application) {
     // Both old leases differ from that of the new claim, so the record shows whether it has got the new lease.
     let longer_lease = Lease { term: LONG_LEASE.term * 2, ..LONG_LEASE };
@@ -111,7 +109,7 @@ pub async fn a_new_token_keeps_the_steps_and_receipts_and_fences_the_old_one(app
     }
 }
 
-/// A repeated `replace_token` succeeds and changes nothing, so a call whose reply was lost can be retried.
+/// `replace_token` is safe to repeat.
 pub async fn a_repeated_new_token_is_applied_and_changes_nothing(application: &dyn Application) {
     let old = start_run(application, LONG_LEASE).await;
     let new = old.with_new_token();
@@ -125,7 +123,7 @@ pub async fn a_repeated_new_token_is_applied_and_changes_nothing(application: &d
     assert_unchanged(&before, &new.read_record().await);
 }
 
-/// `replace_token` is fenced like any other write, and never creates a record.
+/// `replace_token` is fenced, and never creates a record.
 pub async fn a_new_token_needs_the_old_token_of_an_unfinished_record(application: &dyn Application) {
     let owner = start_run(application, LONG_LEASE).await;
     assert_replacement_is_lost(&owner.rival(LONG_LEASE), "the claim replaces no token").await;
@@ -148,8 +146,7 @@ async fn assert_replacement_is_lost(holder: &Holder<'_>, reason: &str) {
     assert_unchanged(&before, &holder.read_record().await);
 }
 
-/// A receipt that is not visible after `replace_token` never commits. A run relies on this to resolve a commit whose
-/// outcome is unknown.
+/// A receipt that is missing after `replace_token` never commits.
 pub async fn no_receipt_commits_after_a_new_token(application: &dyn Application) {
     for pause in Pause::ALL {
         let old = start_run(application, LONG_LEASE).await;
@@ -160,8 +157,7 @@ pub async fn no_receipt_commits_after_a_new_token(application: &dyn Application)
     }
 }
 
-/// While `replace_token` waits for a transaction, calls for other records are not delayed. A database with a single
-/// writer also passes, because there the transaction itself delays all other records.
+/// A waiting `replace_token` blocks only its own record.
 pub async fn a_new_token_that_waits_delays_no_other_record(application: &dyn Application) {
     let old = start_run(application, LONG_LEASE).await;
     let bystander = start_run(application, LONG_LEASE).await;

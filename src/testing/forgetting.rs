@@ -31,7 +31,7 @@ use crate::{
 /// How many calls each thread makes, one after the other, while claims race against `erase` or `amend`.
 const CALLS_PER_RACER: usize = 20;
 
-/// Erasing changes only the response, can be repeated, and is not undone by a repeated completion.
+/// `erase` changes only the response, and can be repeated.
 pub async fn erasing_replaces_the_response_and_nothing_else(store: &dyn Store) {
     // The record is in its second attempt, so it shows if `erase` resets the attempt number.
     let holder = Holder::abandoned(store).await.successor(LONG_LEASE);
@@ -50,7 +50,7 @@ pub async fn erasing_replaces_the_response_and_nothing_else(store: &dyn Store) {
     }
 }
 
-/// Erasing neither prolongs a record nor brings an expired one back.
+/// `erase` does not change the expiry.
 pub async fn an_erased_record_ends_with_its_retention(store: &dyn Store) {
     let holder = erase_and_wait_for_retention(store).await;
     holder.wait_until_expired().await;
@@ -75,7 +75,7 @@ async fn erase_and_wait_for_retention(store: &dyn Store) -> Holder<'_> {
     panic!("`erase`: no record could be erased before it expired");
 }
 
-/// No claim acquires a key during `erase`. A store that deletes and rewrites the record must do both atomically.
+/// `erase` is atomic.
 pub async fn no_claim_is_acquired_while_a_record_is_erased(store: &dyn Store) {
     let holder = Holder::completed(store, &personal_response(), RETENTION).await;
 
@@ -95,7 +95,7 @@ pub async fn no_claim_is_acquired_while_a_record_is_erased(store: &dyn Store) {
     .await;
 }
 
-/// A forgotten key starts at attempt 1, and the old token cannot touch its next record.
+/// After `forget`, a key starts at attempt 1.
 pub async fn a_forgotten_key_is_claimed_as_new(store: &dyn Store) {
     let old = Holder::completed(store, &personal_response(), RETENTION).await;
     assert_eq!(forget(&old, old.token()).await, Fenced::Applied);
@@ -108,7 +108,7 @@ pub async fn a_forgotten_key_is_claimed_as_new(store: &dyn Store) {
     assert_cannot_erase_or_forget(&new, old.token()).await;
 }
 
-/// Records that are absent, in flight, abandoned or have another token stay as they are.
+/// `erase` and `forget` are fenced.
 pub async fn only_a_completed_record_with_its_token_is_erased_or_forgotten(store: &dyn Store) {
     let absent = Holder::new(store, LONG_LEASE);
     assert_eq!(erase(&absent, absent.token()).await, Fenced::Lost);
@@ -124,7 +124,7 @@ pub async fn only_a_completed_record_with_its_token_is_erased_or_forgotten(store
     assert_cannot_erase_or_forget(&completed, Token::random()).await;
 }
 
-/// Amending replaces the response and the token of a completed record, and changes no other record.
+/// `amend` changes only a completed record.
 pub async fn amending_replaces_the_response_and_the_token(store: &dyn Store) {
     let new_token = Token::random();
     assert_only_completed_records_are_amended(store, new_token).await;
@@ -184,7 +184,7 @@ async fn assert_listed_with_status(store: &dyn Inspect, id: &RecordId, expected:
     assert!(has_status, "{page:?}");
 }
 
-/// An amended record expires after its new retention, whether that ends before or after the old one.
+/// `amend` can shorten or extend the retention.
 pub async fn an_amended_record_ends_with_its_new_retention(store: &dyn Store) {
     let new_token = Token::random();
 
@@ -208,7 +208,7 @@ pub async fn an_amended_record_ends_with_its_new_retention(store: &dyn Store) {
     panic!("`amend`: no record could be amended before it expired");
 }
 
-/// No claim acquires a key during `amend`. A store that deletes and rewrites the record must do both atomically.
+/// `amend` is atomic.
 pub async fn no_claim_is_acquired_while_a_record_is_amended(store: &dyn Store) {
     let holder = Holder::completed(store, &error_response(), RETENTION).await;
 

@@ -29,7 +29,7 @@ use crate::{
 /// The page size of the listings that do not need especially small pages.
 const PAGE_SIZE: usize = 100;
 
-/// `list`: a record that exists during the whole listing is returned exactly once, whatever is written in the meantime.
+/// Concurrent writes do not disturb a listing.
 pub async fn a_list_has_each_record_once_while_others_write(store: &dyn Inspect) {
     const RECORDS: usize = 2000;
     const SCOPES: usize = 7;
@@ -77,7 +77,7 @@ async fn count_listed_while_writing(store: &dyn Inspect) -> HashMap<RecordId, us
     }
 }
 
-/// `list`: a summary agrees with `lookup`, but has no response. The filter uses the same values.
+/// A summary agrees with `lookup`.
 pub async fn a_list_tells_what_became_of_each_record(store: &dyn Inspect) {
     let scope = unique_text();
     let start = Instant::now();
@@ -164,7 +164,7 @@ fn assert_counts_down_from(initial: Duration, remaining: Duration, max_age: Dura
     assert!(remaining <= initial && remaining + max_age > initial, "{remaining:?} is not {initial:?}");
 }
 
-/// `Filter::scope`: scopes are compared byte by byte, whatever patterns, separators and escapes the store uses.
+/// `Filter::scope` compares scopes byte for byte.
 pub async fn a_list_of_one_scope_has_its_records_and_no_others(store: &dyn Inspect) {
     // A store may read these characters as wildcards, separators or escapes, and then match another scope of the list.
     let suffixes = ["", "*", "?", "[a]", "\\", "\\0", "\0", ":", "%3A", "{a}", "é", "e", "a b", "'"];
@@ -190,7 +190,7 @@ pub async fn a_list_of_one_scope_has_its_records_and_no_others(store: &dyn Inspe
     }
 }
 
-/// `list`: a cursor that belongs to another store is rejected, and does not start a list at some random position.
+/// `list` rejects a foreign cursor.
 pub async fn a_cursor_of_another_store_is_refused(store: &dyn Inspect) {
     let foreign_cursor = Cursor::new("nonsense");
     let result = store.list(&Filter::new(), Some(&foreign_cursor), 10).await;

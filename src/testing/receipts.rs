@@ -37,7 +37,7 @@ impl Removal {
     const ALL: [Self; 3] = [Self::Released, Self::Expired, Self::CompletedAndExpired];
 }
 
-/// `keeps_receipts` is true each time, and a new record has an empty list of receipts.
+/// `receipts` returns an empty list for a new record.
 pub async fn a_new_record_has_no_receipts(application: &dyn Application) {
     // A store may cache the result of `keeps_receipts`, so the second run checks the cached result.
     for _ in 0..2 {
@@ -46,7 +46,7 @@ pub async fn a_new_record_has_no_receipts(application: &dyn Application) {
     }
 }
 
-/// Receipts are returned byte for byte, whatever they contain. Names that differ in one digit are distinct.
+/// A receipt can contain any bytes.
 pub async fn committed_receipts_are_byte_identical(application: &dyn Application) {
     let holder = start_run(application, LONG_LEASE).await;
 
@@ -62,7 +62,7 @@ pub async fn committed_receipts_are_byte_identical(application: &dyn Application
     holder.assert_receipts(&receipts.each_ref()).await;
 }
 
-/// If a receipt is too large for the store, `receipt_statement` returns an error. A receipt is never truncated.
+/// A receipt is never truncated.
 pub async fn a_large_receipt_is_refused_or_kept_whole(application: &dyn Application) {
     let holder = start_run(application, LONG_LEASE).await;
     let about_one_megabyte = unique_text().repeat(30_000);
@@ -76,8 +76,7 @@ pub async fn a_large_receipt_is_refused_or_kept_whole(application: &dyn Applicat
     }
 }
 
-/// A receipt's data is in the statement's parameter, not its SQL. So a driver prepares the statement once, and query
-/// logs show no key.
+/// A receipt's data is in the statement's parameter.
 pub async fn the_sql_of_a_receipt_contains_no_data(application: &dyn Application) {
     let first = start_run(application, LONG_LEASE).await;
     let second = start_run(application, LONG_LEASE).await;
@@ -87,7 +86,7 @@ pub async fn the_sql_of_a_receipt_contains_no_data(application: &dyn Application
     assert_eq!(first_statement.sql, second_statement.sql);
 }
 
-/// No read shows a receipt before its commit. After a rollback, its name can be used again.
+/// No read shows an uncommitted receipt.
 pub async fn a_receipt_counts_only_with_its_commit(application: &dyn Application) {
     let holder = start_run(application, LONG_LEASE).await;
     let uncommitted = NamedReceipt::random();
@@ -106,8 +105,7 @@ pub async fn a_receipt_counts_only_with_its_commit(application: &dyn Application
     holder.assert_receipts(&[&same_name]).await;
 }
 
-/// Without the current fencing token of an existing record, the receipt's statement fails. It must not just insert
-/// nothing, because the application's writes would then commit.
+/// A receipt's statement fails without the current token.
 pub async fn a_receipt_needs_the_token_of_an_existing_record(application: &dyn Application) {
     let owner = start_run(application, LONG_LEASE).await;
     let stranger = owner.rival(LONG_LEASE);
@@ -127,7 +125,7 @@ pub async fn a_receipt_needs_the_token_of_an_existing_record(application: &dyn A
     }
 }
 
-/// A second receipt with the same name fails and changes nothing, also after the completion.
+/// A second receipt with the same name fails.
 pub async fn a_name_commits_only_once(application: &dyn Application) {
     let holder = start_run(application, LONG_LEASE).await;
     let first = holder.add_receipt(application).await;
@@ -142,8 +140,7 @@ pub async fn a_name_commits_only_once(application: &dyn Application) {
     assert!(added.is_err(), "a name committed again after the completion");
 }
 
-/// Of two concurrent transactions with the same receipt name, exactly one commits. The name must be unique at commit
-/// time, not only in the transaction's snapshot.
+/// A receipt's name is unique at commit time.
 pub async fn of_two_transactions_with_one_name_exactly_one_commits(application: &dyn Application) {
     for pause in Pause::ALL {
         let holder = start_run(application, LONG_LEASE).await;
@@ -160,7 +157,7 @@ pub async fn of_two_transactions_with_one_name_exactly_one_commits(application: 
     }
 }
 
-/// Records that differ only in their scope or their key can use the same name, whatever characters they contain.
+/// Two records can use the same receipt name.
 pub async fn each_record_has_its_own_receipts(application: &dyn Application) {
     // Some of these pairs collide if a store ignores case or trailing spaces, or joins scope and key with a comma. The
     // last pair has characters with a special meaning in SQL.
@@ -187,7 +184,7 @@ pub async fn each_record_has_its_own_receipts(application: &dyn Application) {
     }
 }
 
-/// The holder can still add and read receipts after its lease has ended, as long as nobody has taken over the record.
+/// Receipts still work after the lease has ended.
 pub async fn the_holder_of_an_abandoned_record_may_add_and_read_receipts(application: &dyn Application) {
     let holder = start_run(application, SHORT_LEASE).await;
     holder.wait_until_abandoned().await;
@@ -196,7 +193,7 @@ pub async fn the_holder_of_an_abandoned_record_may_add_and_read_receipts(applica
     holder.assert_receipts(&[&receipt]).await;
 }
 
-/// Renewing the lease or saving steps during an open transaction neither fails that transaction nor changes a receipt.
+/// `renew` does not disturb an open transaction.
 pub async fn a_renewal_neither_fails_a_transaction_nor_changes_a_receipt(application: &dyn Application) {
     for pause in Pause::ALL {
         let holder = start_run(application, LONG_LEASE).await;
@@ -215,8 +212,7 @@ pub async fn a_renewal_neither_fails_a_transaction_nor_changes_a_receipt(applica
     }
 }
 
-/// Reading receipts returns `None` unless the token belongs to an unfinished record. `None` tells a run that it has
-/// lost its record, whereas an empty list would make it repeat its transactions.
+/// `receipts` returns `None` for any other token.
 pub async fn receipts_are_read_only_with_the_token_of_an_unfinished_record(application: &dyn Application) {
     let owner = start_run(application, LONG_LEASE).await;
     let receipt = owner.add_receipt(application).await;
@@ -242,7 +238,7 @@ async fn assert_cannot_read(holder: &Holder<'_>, receipt: &NamedReceipt, situati
     assert_eq!(holder.find_receipt(receipt).await, None, "`find_receipt` with {situation}");
 }
 
-/// A key that is used again starts without receipts, even if its old record was not purged.
+/// A reused key starts without receipts, even before a purge.
 pub async fn a_record_that_is_created_anew_has_no_receipts(application: &dyn Application) {
     for removal in Removal::ALL {
         let old = start_run(application, LONG_LEASE).await;

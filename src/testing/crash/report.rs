@@ -47,8 +47,11 @@ pub(super) enum Harm {
 }
 
 impl Report {
-    /// Returns whether your check passed after every simulated crash. Some bugs are [beyond this
-    /// test](super#what-it-cannot-see).
+    /// Returns whether your check passed after every simulated crash. Some bugs are
+    /// [beyond this test](super#what-it-cannot-see).
+    ///
+    /// In transactional mode, the result is also `false` if the handler succeeded after it had dropped a guard without
+    /// `commit` or `rollback`, because that response is stored without the guard's writes.
     #[must_use]
     pub fn is_safe(&self) -> bool {
         self.findings.is_empty()
@@ -218,7 +221,7 @@ const LET_RETRIES_FINISH: &str = "\
 const KEEP_STEPS_COMPATIBLE: &str = "\
     The next version got the retry. If the test passes without `retry_with`, keep the names of steps and items and \
     the types of results. A renamed step or a changed type blocks the key with `StepError::Changed`. Give a new field \
-    `#[serde(default)]`, and guard a new step with such a field of the decision.";
+    `#[serde(default)]`, and guard a new step with a new field of the decision.";
 
 const END_GUARDS: &str = "End each guard with `tx.commit().await?` or `tx.rollback().await?`, even if it only reads.";
 

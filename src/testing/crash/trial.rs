@@ -44,8 +44,8 @@ impl Trial {
         Self { versions: Versions { first: Box::new(move || Box::pin(send())), next: None }, check: Box::new(check) }
     }
 
-    /// Uses this function for every retry after the crash, so that the next version of your handler finishes what the
-    /// first version started. Both versions must use the same store. See [Test a deployment](super#test-a-deployment).
+    /// Uses this function for every retry after the crash, to [test a deployment](super#test-a-deployment). Both
+    /// versions must use the same store.
     #[must_use]
     pub fn retry_with<F: Future<Output = bool> + 'static>(mut self, send: impl Fn() -> F + 'static) -> Self {
         self.versions.next = Some(Box::new(move || Box::pin(send())));
@@ -72,11 +72,7 @@ pub struct AsyncTrial {
 }
 
 impl AsyncTrial {
-    /// Creates a trial with an async check.
-    ///
-    /// `send` sends the request once, and returns whether the client accepts the response. It runs in the simulated
-    /// process that crashes. `check` runs on your runtime, and must panic if a side effect happened twice or not at
-    /// all.
+    /// Creates a trial like [`Trial::new`]. `send` runs in the simulated process, and `check` runs on your runtime.
     #[must_use]
     pub fn new<F: Future<Output = bool> + 'static>(
         send: impl Fn() -> F + Send + 'static,
