@@ -19,18 +19,16 @@ pub enum Profile {
     /// Reusing a key for a different request gets 400. Keys can be bare or quoted.
     #[default]
     Default,
-    /// Follows the IETF draft "The Idempotency-Key HTTP Header Field". Reusing a key for a different request gets 422,
-    /// and keys must be in double quotes (a String of RFC 9651).
+    /// Uses the key syntax and the statuses of the IETF draft "The Idempotency-Key HTTP Header Field". Keys must be in
+    /// double quotes, and reusing a key for a different request gets 422. The [HTTP reference](crate::guide::behaviour)
+    /// says where the layer departs from the draft.
     Ietf,
     /// Stripe's conventions, for clients such as Stripe's own libraries. This profile is like the default, except that:
     ///
     /// * Each problem document also carries Stripe's `error` object. Its type is `idempotency_error` for a mismatch,
     ///   and its code is `idempotency_key_in_use` while the first request runs.
-    /// * Each rejection says in `Stripe-Should-Retry` whether a retry with the same key can succeed later. Without this
-    ///   header, Stripe's libraries retry every 409 and every 5xx.
-    /// * A bare key can contain any printable ASCII character, such as a space or a comma. So if a proxy joins two keys
-    ///   into the line `a, b`, that line is accepted as one key.
-    /// * Parameters after a quoted key are not checked. If they contain a comma, the whole line is the key.
+    /// * Each rejection says in `Stripe-Should-Retry` whether a retry can succeed.
+    /// * A bare key can contain any printable ASCII character, such as a space or a comma.
     Stripe,
 }
 

@@ -31,14 +31,12 @@ use crate::{
 impl<S: Store> IdempotencyLayer<S> {
     /// Takes the [scope](Self::scope) from the actix-web extractor that authenticates your callers.
     ///
-    /// The function `scope` turns the extracted value into an ID of any type that implements `Display`. For example,
-    /// the user ID 7 becomes `Scope::new("7")`. If the extractor fails, the client gets the extractor's error, and no
-    /// record is read or written. To check a permission too, use a tuple of extractors.
+    /// The function `scope` turns the extracted value into an ID. If the extractor fails, the client gets its error,
+    /// and no record is read or written. To check a permission too, use a tuple of extractors.
     ///
-    /// The layer calls the extractor for every request with a guarded method, with or without a key, as with
-    /// [`scope_async`](Self::scope_async). If your handler also takes the extractor, it runs twice. When the layer
-    /// calls it, the extractor sees no request body, and only the application data and path parameters that exist at
-    /// the place where you call `wrap`.
+    /// The layer calls the extractor for every request with a guarded method, with or without a key. In that call, the
+    /// extractor sees no request body, and only the application data and path parameters that exist where you call
+    /// `wrap`.
     ///
     /// ```
     /// # #[cfg(feature = "memory")] {
@@ -102,20 +100,16 @@ impl<S: Store> IdempotencyLayer<S> {
 
 /// Recovery in [actix-web](crate::guide::actix).
 impl<S> IdempotencyLayer<S> {
-    /// Sets a function that finishes a partially completed request in the background if the client does not retry.
+    /// Sets a [recovery](crate::guide::recovery), which finishes a partially completed request if the client does not
+    /// retry.
     ///
     /// `decision` is the name that your handler passes to [`decide`](Attempt::decide). `function` is the function that
-    /// your handler calls after `decide`, and it receives the saved value of that decision. Its future need not be
-    /// `Send`.
+    /// your handler calls after `decide`, and it receives the saved value. If its response is stored, late retries get
+    /// that response. Otherwise the function is called again later. It repeats an unfinished step only if
+    /// [`on_abandoned`](Self::on_abandoned) allows a rerun.
     ///
-    /// A recovery follows the same rules as a retry. The function's response is classified like a handler's response.
-    /// If it is stored, late retries get it. Otherwise the function is called again later. The function repeats an
-    /// unfinished step only if [`on_abandoned`](Self::on_abandoned) allows a rerun. [Recovery](crate::guide::recovery)
-    /// explains how to choose the name, and when the function runs.
-    ///
-    /// A recovery has no HTTP request, so no middleware or extractor runs. If your code relies on middleware to take a
-    /// lock or set a task-local, do that inside the function. Save the data that it needs, such as the tenant, in the
-    /// decision.
+    /// A recovery has no HTTP request, so no middleware or extractor runs. Take any lock inside the function, and save
+    /// the data that it needs, such as the tenant, in the decision.
     ///
     /// # Panics
     ///
@@ -147,13 +141,11 @@ impl<S> IdempotencyLayer<S> {
 
 /// Graceful shutdown in [actix-web](crate::guide::actix).
 impl<S: Store> IdempotencyLayer<S> {
-    /// Stops accepting guarded requests in actix-web, and waits for active runs as [`drain`](Self::drain) does. Returns
-    /// the number of runs that have not finished by the deadline.
+    /// Rejects new guarded requests with [503](crate::Rejection::TooManyRuns), and waits for active runs as
+    /// [`drain`](Self::drain) does. Returns the number of runs that have not finished by the deadline.
     ///
-    /// From this call on, new guarded requests are rejected with 503 ([`TooManyRuns`](crate::Rejection::TooManyRuns)).
-    ///
-    /// Await the future **before** you stop the server. An actix-web worker exits when its last connection closes, and
-    /// drops any run whose client has already disconnected.
+    /// Await the future **before** you stop the server, because an actix-web worker that exits drops any run whose
+    /// client has disconnected.
     ///
     /// # Cancel safety
     ///
