@@ -1,22 +1,15 @@
 //! Client middleware that adds idempotency keys to requests and retries them safely.
 //!
-//! With reqwest, use `ReqwestMiddleware` (feature `reqwest-middleware`), which combines everything below.
+//! With reqwest, use `ReqwestMiddleware` (feature `reqwest-middleware`). For a Tower client, such as hyper-util's,
+//! combine these three in this order:
 //!
-//! For any other Tower HTTP client, such as hyper-util's, combine these three:
+//! * [`KeyLayer`] adds a new key to each unsafe request, such as a POST, that has none.
+//! * [`RetryPolicy`], for `tower::retry::RetryLayer`, retries requests that have a key or an idempotent method. Their
+//!   body has to implement `Clone`.
+//! * [`BufferLayer`] reads the whole response body, so that a truncated response is retried too.
 //!
-//! * [`KeyLayer`] adds a new key to each unsafe request, such as a POST, that has none. Put it outside the retry layer,
-//!   so that all attempts have the same key.
-//! * [`RetryPolicy`], for `tower::retry::RetryLayer`, retries requests that have a key or an idempotent method. It
-//!   retries network errors and retryable statuses with exponential backoff, and honours `Retry-After`. After a lost
-//!   response, it also retries the IETF draft's 409, which has no `Retry-After`.
-//! * [`BufferLayer`] reads the whole response body. Put it inside the retry layer, so that the request is also retried
-//!   if the connection breaks in the middle of the response.
-//!
-//! A request can be retried only if its body can be cloned. `http_body_util::Full<Bytes>` can be cloned, but a stream
-//! cannot.
-//!
-//! The server must support idempotency keys, or it will execute a retried request again. For a server without that
-//! support, omit [`KeyLayer`], so that only requests with an idempotent method are retried.
+//! **The server must support idempotency keys, or it will execute a retried request again.** For any other server, omit
+//! [`KeyLayer`].
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -51,18 +44,13 @@
 //! # When retries are exhausted
 //!
 //! If the last attempt ends with an error, a 408, a 409, a 429 or a 5xx, you do not know whether the server executed
-//! the request. Any other error status is just as inconclusive if an earlier attempt got no response. For example, the
-//! first attempt may have charged the card, and the second got 401 because the access token had expired in between. If
-//! you then resend the request without its key, it gets a new key, and the customer may pay twice.
+//! the request. Any other error status is just as inconclusive if an earlier attempt got no response. **Resend the
+//! request only with its key,** which [`SentKey`] reports, or the customer may pay twice. After a final 409
+//! `outcome-unknown`, [check whether the request took effect](crate::guide::behaviour#retry-rules-for-clients) before
+//! you use a new key.
 //!
-//! After a server crash, the key stays blocked until its lease ends, which the policy's default
-//! [deadline](RetryPolicy::deadline) of 5 minutes covers. A plain handler does not run again then, so the last response
-//! is 409 `outcome-unknown` without `Retry-After`. In that case, check whether the request took effect before you use a
-//! new key. If the policy does give up, get the key from [`SentKey`], and resend the request with that key later.
-//!
-//! If a duplicate payment would be serious, generate the key before the first attempt, save it with the order, and add
-//! it to the request yourself. You can then resend the same request until you get a response, even from another process
-//! or on another day, for as long as the server retains the key:
+//! For a payment, generate the key yourself, and save it with the order before the first attempt. Even another process
+//! can then resend the request, for as long as the server retains the key:
 //!
 //! ```
 //! use bytes::Bytes;
@@ -113,11 +101,8 @@ use crate::{key::HEADERS, random::random_uuid};
 
 /// Adds a random idempotency key (a version 4 UUID) to each unsafe request that has none.
 ///
-/// All methods count as unsafe except GET, HEAD, OPTIONS, TRACE (RFC 9110, section 9.2.1) and QUERY (RFC 10008).
-///
-/// If you may resend a request later, for example from a restarted job, its key must outlive the process. Add such a
-/// key to the request yourself, and this layer leaves it unchanged. In both cases, [`SentKey`] tells you which key was
-/// sent.
+/// All methods count as unsafe except GET, HEAD, OPTIONS, TRACE and QUERY. Put this layer outside the retry layer, so
+/// that all attempts have the same key.
 ///
 /// ```
 /// use http::Request;

@@ -15,8 +15,8 @@ use super::find_key;
 /// Reports the key that a request was sent with, so that you can resend the request after retries are exhausted.
 ///
 /// Create a `SentKey` for each request, and put a clone in the request's extensions. [`KeyLayer`](super::KeyLayer) and
-/// `ReqwestMiddleware` fill it in before the first attempt, whether they generated the key or you did. So the key is
-/// available after an error response, after any other error, and after your own timeout has dropped the call.
+/// `ReqwestMiddleware` fill it in before the first attempt, so the key is available even after you have dropped the
+/// call.
 ///
 /// ```
 /// use http::{Request, Response};
