@@ -19,9 +19,9 @@ pub enum Profile {
     /// Reusing a key for a different request gets 400. Keys can be bare or quoted.
     #[default]
     Default,
-    /// Uses the key syntax and the statuses of the IETF draft "The Idempotency-Key HTTP Header Field". Keys must be in
-    /// double quotes, and reusing a key for a different request gets 422. The [HTTP reference](crate::guide::behaviour)
-    /// says where the layer departs from the draft.
+    /// Uses the key syntax of the IETF draft "The Idempotency-Key HTTP Header Field", so keys must be in double quotes.
+    /// Reusing a key for a different request gets 422. The layer [departs from some of the draft's
+    /// recommendations](crate::guide::behaviour#profiles).
     Ietf,
     /// Stripe's conventions, for clients such as Stripe's own libraries. This profile is like the default, except that:
     ///
