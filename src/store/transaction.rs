@@ -21,10 +21,8 @@ use http::Extensions;
 use super::{RecordId, Store, StoreError, Token};
 use crate::response::StoredResponse;
 
-/// A [`Store`] that can store a response in the same database transaction as the handler's writes.
-///
-/// The handler's writes and the completion of its record commit together, or neither does. Use such a store with
-/// [`IdempotencyLayer::transactional`](crate::IdempotencyLayer::transactional).
+/// A [`Store`] that can store a response in the same database transaction as the handler's writes, as
+/// [`IdempotencyLayer::transactional`](crate::IdempotencyLayer::transactional) requires.
 pub trait TransactionalStore: Store {
     /// Prepares the transaction of one run, and inserts the handler's handle to it into `extensions`.
     ///
@@ -37,16 +35,13 @@ pub trait TransactionalStore: Store {
 
 /// The layer's handle to a run's transaction, with which the layer commits or rolls back.
 ///
-/// The layer keeps the handle until the handler's response is complete or has become a stream. It does not use the
-/// handle again after a call that ended the transaction.
+/// The layer does not use the handle again after a call that has ended the transaction. An implementation must follow
+/// these rules:
 ///
-/// An implementation must follow these rules:
-///
-/// * Do not lock the record before the commit. While the handler runs, the layer renews the record's lease outside the
-///   transaction.
+/// * Do not lock the record before the commit, because the layer renews its lease outside the transaction.
 /// * Roll back if the handle is dropped before the transaction has ended.
-/// * Once a call has ended the transaction or has failed, the handler must not be able to use the transaction. Any
-///   handle that the handler still holds must return errors, and must not begin another transaction.
+/// * Once a call has ended the transaction or has failed, the handler's handles must return errors, and must not begin
+///   another transaction.
 ///
 /// # Cancel safety
 ///
@@ -95,14 +90,13 @@ pub trait StoreTransaction: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     ///
     /// Return [`StoreError::rejected`] if the store can never accept this response, for example because it is too
-    /// large. The transaction must then be unchanged, so check the response before you write anything. The layer calls
-    /// `commit` again, with a response that records only that the request was completed.
+    /// large, and leave the transaction unchanged. The layer then calls `commit` again, with a response that records
+    /// only that the request was completed.
     ///
-    /// After any other error, the transaction is rolled back. The one exception is a commit that was sent but whose
-    /// reply was lost. Such a commit may have succeeded, and the record shows whether it did. Until the commit's
-    /// outcome is known, the store must not apply any other write to the record. The layer relies on this rule: it
-    /// calls [`renew`](Store::renew) with the same token, and if that returns [`Fenced::Lost`](super::Fenced::Lost), it
-    /// reads the record to see whether the commit succeeded.
+    /// After any other error, the transaction must be rolled back, unless the commit was sent and its reply was lost.
+    /// Until the outcome of that commit is known, the store must not apply any other write to the record. The layer
+    /// relies on this rule when it calls [`renew`](Store::renew) and reads the record to find out whether the commit
+    /// succeeded.
     async fn commit(&mut self, response: &StoredResponse, retention: Duration) -> Result<Committed, StoreError>;
 
     /// Rolls back the handler's writes.
