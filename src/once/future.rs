@@ -37,13 +37,12 @@ pub struct OnceFuture<T: 'static, E: 'static> {
 }
 
 impl<T, E> OnceFuture<T, E> {
-    /// Declares which of the work's errors mean that it had no side effect.
+    /// Declares which of the work's errors mean that it had no side effect. By default, every error counts as an
+    /// interruption.
     ///
-    /// After such an error in attempt 1, the key is released, and the next run is attempt 1 again. The key is not
-    /// released if a step has finished, or was cancelled while it was running. In [resumable](crate::Once::resumable)
-    /// work, any started step prevents the release, unless you [retract](Attempt::retract_step) that step.
-    ///
-    /// By default, an error counts as an interruption, because the work may have had a side effect before it failed.
+    /// If attempt 1 returns one of these errors, the key is released, and the next run is attempt 1 again. A step that
+    /// has finished or was cancelled prevents the release. In [resumable](crate::Once::resumable) work, any started
+    /// step prevents it, unless you [retract](Attempt::retract_step) that step.
     ///
     /// ```
     /// # #[cfg(feature = "memory")]
