@@ -56,19 +56,15 @@ impl<S: Store> IdempotencyLayer<S> {
     /// # }
     /// ```
     ///
-    /// A server alone waits forever for a client that stalls, and does not wait for a handler whose client has
-    /// disconnected. So this method divides the time after the signal:
+    /// This method waits for the runs of this layer and its clones, including clones with other options. For a layer or
+    /// a `Once` that you have created separately, call its [`drain`](Self::drain) afterwards.
     ///
-    /// * The runs of this layer and its clones get all of `limit`. For a layer or a `Once` that you have created
-    ///   separately, call its [`drain`](Self::drain) afterwards.
-    /// * Open connections get three fifths of it. If a run is still active then, they get the rest too, so that its
-    ///   response reaches its client.
-    /// * If a connection outlasts those three fifths, the layer starts no further run until you call this method again.
-    ///   A request whose upload ends that late gets 503 ([`TooManyRuns`](crate::Rejection::TooManyRuns)), and its retry
-    ///   runs on another instance. Every handler that starts therefore has at least two fifths of `limit`.
+    /// The runs get all of `limit`. Open connections get three fifths of it, and the rest too if a run is still active.
+    /// A request whose upload ends after those three fifths gets 503 ([`TooManyRuns`](crate::Rejection::TooManyRuns)),
+    /// because its handler might not finish in time.
     ///
-    /// If a run or a connection is left, this method logs the warning `shutdown_incomplete`. It stops neither of them,
-    /// so return from `main` afterwards. Set your platform's grace period a few seconds above `limit`.
+    /// If a run or a connection is left at the end, this method logs the warning `shutdown_incomplete`. It stops
+    /// neither of them, so return from `main` afterwards. Set your platform's grace period a few seconds above `limit`.
     ///
     /// # Errors
     ///
@@ -154,14 +150,13 @@ impl<S: Store> IdempotencyLayer<S> {
     /// Waits until all runs of this layer and its clones have ended, and their responses are stored or their keys
     /// released, or until `deadline` has elapsed. Returns the number of runs that have not finished.
     ///
-    /// This includes runs whose client has disconnected. It also includes retries that [wait](Self::wait) for another
-    /// run, because they may take over its key. A failed claim counts until the layer has released it, although no
-    /// handler has run, so during a store outage the result can exceed the number of interrupted handlers. The
-    /// store may execute such a claim late, so this method ends with one more try to release it, for at most 1 s.
+    /// The count includes runs whose client has disconnected, retries that [wait](Self::wait), and failed claims that
+    /// the layer still has to release. During a store outage, it can therefore exceed the number of interrupted
+    /// handlers.
     ///
     /// [`serve_until`](Self::serve_until) calls this method for you. Otherwise call it after the server has stopped
-    /// reading requests, because it does not wait for requests that are still uploading. Call it before the Tokio
-    /// runtime shuts down, which interrupts the remaining runs. Their keys become abandoned when their leases expire.
+    /// reading requests, because it does not wait for uploads. Call it before the Tokio runtime shuts down, which
+    /// interrupts the remaining runs as a crash would.
     ///
     /// # Cancel safety
     ///
