@@ -34,18 +34,16 @@ use crate::{
 /// How many tries `erase` makes if the record changes between its read and its write.
 const MAX_TRIES: usize = 3;
 
-/// The result of [`erase_scope`](crate::IdempotencyLayer::erase_scope): how many records were erased, and how many were
-/// not.
+/// The counts that [`erase_scope`](crate::IdempotencyLayer::erase_scope) returns.
 #[must_use = "records without a response were not erased"]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Erased {
-    /// The number of completed records, whose responses were erased. Each keeps only its status code.
+    /// The number of completed records, whose responses were erased.
     pub completed: u64,
-    /// The number of in-flight records, which were not erased. They keep their steps, and will store a response later.
+    /// The number of in-flight records, which were not erased.
     pub in_flight: u64,
-    /// The number of abandoned records, which were not erased. They keep their steps and receipts, because a retry
-    /// needs them.
+    /// The number of abandoned records, which were not erased, because a retry needs their steps and receipts.
     pub abandoned: u64,
     /// The number of records that are damaged, or encrypted with a key that the store does not have.
     pub unreadable: u64,
