@@ -20,8 +20,8 @@ const UNRECORDED_STEP_WARNING: &str = "if a version before 0.2 has left this key
 
 /// The advice for work that an operator may have to finish manually. A later attempt would repeat those manual writes,
 /// so the advice leads to the section of the runbook that ends the key.
-const MANUAL_WORK_ADVICE: &str = "read \"Before you settle or release a key\" in docs/reconciling.md, because work \
-    that you do manually is safe only together with `settle`";
+const MANUAL_WORK_ADVICE: &str = "read \"Before you settle or release a key\" in docs/reconciling.md, because a later \
+    attempt repeats your manual work unless you `settle` the key";
 
 /// An operator's change to an abandoned record, after which its work can continue.
 pub(crate) enum Change {
