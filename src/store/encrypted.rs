@@ -38,14 +38,14 @@ use cipher::RecordCipher;
 
 /// A store wrapper that encrypts responses and the results of steps before the inner store saves them.
 ///
-/// Use it if your responses contain tokens or personal data, or if your requests contain passwords. A layer or a `Once`
-/// on this store also *keys* its fingerprints: it stores an HMAC of each request or input instead of a hash, so that
-/// nobody who reads the store can test a guessed password.
+/// Use it if your responses contain tokens or personal data, or if your requests contain passwords. A request's body is
+/// never stored, but its fingerprint is. With this wrapper, the fingerprint is an HMAC, so a reader of the store cannot
+/// test a guessed password against it.
 ///
 /// Each response is encrypted with XChaCha20-Poly1305 and a random nonce, which adds 65 bytes. The ciphertext is bound
 /// to its scope, idempotency key and claim, so even an attacker with write access to the database cannot modify a
-/// response or move it to another record. The guide shows
-/// [how to rotate the encryption keys](crate::guide::stores#rotate-the-encryption-key).
+/// response or move it to another record. The guide explains [which stores to wrap, and how to rotate the
+/// keys](crate::guide::stores#encrypt-stored-responses).
 ///
 /// # What it does not hide
 ///

@@ -160,8 +160,6 @@ impl MemoryStore {
     /// [`max_bytes`](Self::max_bytes), but each scope can hold at least one record. Once a scope has used its share,
     /// its new keys fail with [`StoreError::full`], and nothing is evicted for them.
     ///
-    /// With this option, all writes briefly take one shared lock.
-    ///
     /// # Panics
     ///
     /// Panics unless the fraction is above 0 and at most 1.

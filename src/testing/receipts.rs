@@ -212,7 +212,7 @@ pub async fn a_renewal_neither_fails_a_transaction_nor_changes_a_receipt(applica
     }
 }
 
-/// `receipts` returns `None` for any other token.
+/// `receipts` needs the token of an unfinished record.
 pub async fn receipts_are_read_only_with_the_token_of_an_unfinished_record(application: &dyn Application) {
     let owner = start_run(application, LONG_LEASE).await;
     let receipt = owner.add_receipt(application).await;
