@@ -37,8 +37,8 @@ pub struct OnceFuture<T: 'static, E: 'static> {
 }
 
 impl<T, E> OnceFuture<T, E> {
-    /// Declares which of the work's errors mean that it had no side effect. By default, every error counts as an
-    /// interruption.
+    /// Declares which of the work's errors mean that it had no side effect. In plain mode, every other error counts as
+    /// an interruption.
     ///
     /// If attempt 1 returns one of these errors, the key is released, and the next run is attempt 1 again. A step that
     /// has finished or was cancelled prevents the release. In [resumable](crate::Once::resumable) work, any started

@@ -1,4 +1,4 @@
-//! Falling back to a second gateway, as the documentation of `Attempt::step` advises.
+//! Falling back to a second gateway, as `docs/handlers.md` advises.
 
 use tower_idempotency::{Attempt, MemoryStore, Once, StepError};
 
