@@ -104,12 +104,8 @@ impl<S> IdempotencyLayer<S> {
     /// retry.
     ///
     /// `decision` is the name that your handler passes to [`decide`](Attempt::decide). `function` is the function that
-    /// your handler calls after `decide`, and it receives the saved value. If its response is stored, late retries get
-    /// that response. Otherwise the function is called again later. It repeats an unfinished step only if
-    /// [`on_abandoned`](Self::on_abandoned) allows a rerun.
-    ///
-    /// A recovery has no HTTP request, so no middleware or extractor runs. Take any lock inside the function, and save
-    /// the data that it needs, such as the tenant, in the decision.
+    /// your handler calls after `decide`, and it receives the saved value. Follow the [rules for a
+    /// recovery](crate::guide::recovery#set-up-a-recovery).
     ///
     /// # Panics
     ///

@@ -60,8 +60,6 @@ impl<S: Store> IdempotencyLayer<S> {
     /// a `Once` that you have created separately, call its [`drain`](Self::drain) afterwards.
     ///
     /// The runs get all of `limit`. Open connections get three fifths of it, and the rest too if a run is still active.
-    /// A request whose upload ends after those three fifths gets 503 ([`TooManyRuns`](crate::Rejection::TooManyRuns)),
-    /// because its handler might not finish in time.
     ///
     /// If a run or a connection is left at the end, this method logs the warning `shutdown_incomplete`. It stops
     /// neither of them, so return from `main` afterwards. Set your platform's grace period a few seconds above `limit`.
@@ -150,9 +148,7 @@ impl<S: Store> IdempotencyLayer<S> {
     /// Waits until all runs of this layer and its clones have ended, and their responses are stored or their keys
     /// released, or until `deadline` has elapsed. Returns the number of runs that have not finished.
     ///
-    /// The count includes runs whose client has disconnected, retries that [wait](Self::wait), and failed claims that
-    /// the layer still has to release. During a store outage, it can therefore exceed the number of interrupted
-    /// handlers.
+    /// The count includes runs whose client has disconnected, and retries that [wait](Self::wait).
     ///
     /// [`serve_until`](Self::serve_until) calls this method for you. Otherwise call it after the server has stopped
     /// reading requests, because it does not wait for uploads. Call it before the Tokio runtime shuts down, which
