@@ -223,7 +223,9 @@ const KEEP_STEPS_COMPATIBLE: &str = "\
     the types of results. A renamed step or a changed type blocks the key with `StepError::Changed`. Give a new field \
     `#[serde(default)]`, and guard a new step with a new field of the decision.";
 
-const END_GUARDS: &str = "End each guard with `tx.commit().await?` or `tx.rollback().await?`, even if it only reads.";
+const END_GUARDS: &str = "\
+    End each guard with `tx.commit().await?`, even if it only reads. To undo its writes and release its locks on \
+    purpose, call `tx.rollback().await?`.";
 
 /// The last paragraph of every report, which lists what a crash test cannot find.
 const NOT_TESTED: &str = "\
