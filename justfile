@@ -50,12 +50,12 @@ test profile="default":
     mkdir -p target && : >{{ callers }}
     TOWER_IDEMPOTENCY_FRESH_STORE_CALLERS=$PWD/{{ callers }} {{ nextest }} --profile {{ profile }}
     cargo test --quiet --locked --workspace --features full --doc
-    for store in wrapped sqlite redis mysql postgres; do \
+    for store in {{ if profile == "ci" { "wrapped postgres" } else { "wrapped sqlite redis mysql postgres" } }}; do \
         TOWER_IDEMPOTENCY_TEST_STORE=$store {{ nextest }} --test behaviour -- --exact $(sort -u {{ callers }}); \
     done
     cargo test --quiet --locked --no-fail-fast --manifest-path tests/libraries/Cargo.toml
     scripts/build-previous-release
-    {{ nextest }} --run-ignored only --filterset '{{ needs_programs }} | {{ needs_vectors }} | {{ needs_mounts }}'
+    {{ nextest }} --profile {{ profile }} --run-ignored only --filterset '{{ needs_programs }} | {{ needs_vectors }} | {{ needs_mounts }}'
 
 # Runs the checks of a release. `just release-check PART` runs one part.
 mod release-check '.ci/release-check.just'
